@@ -89,8 +89,13 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
         .await?;
     let poll = plan.register_long_poll();
     let mut claim = node.claims.enter(&node.long_polls, plan.source);
+    // Urgent messages that the filter excludes must not keep the pop from the lower levels.
+    let wanted = match plan.ranking.is_some() && filter != Filter::All {
+        true => usize::MAX,
+        false => limits.messages_max,
+    };
     loop {
-        let claimed = plan.claim(&mut claim, &poll, limits.messages_max);
+        let claimed = plan.claim(&mut claim, &poll, wanted);
         let Some(claims) = plan.during_long_poll(claimed).await else {
             break;
         };
@@ -592,6 +597,7 @@ impl<'a> Plan<'a> {
             .any(|(_, claim)| matches!(claim, Available::Again(_)));
         self.memory.clear_lack();
         for (queue, available) in claims {
+            let mut unread = 0..0;
             let (mut messages, scanned) = match available {
                 _ if left.messages_max == 0 || left.bytes_max == 0 => break,
                 Available::Again(offsets) => (self.read_again(queue, offsets, left).await?, None),
@@ -605,6 +611,7 @@ impl<'a> Plan<'a> {
                         ..self.queue_read(queue, offset, limits, filter)
                     };
                     let (messages, next) = self.read_from(read).await?;
+                    unread = next..offset.saturating_add(count as i64);
                     (messages, Some(offset..next))
                 }
                 Available::NotBefore(_) => continue,
@@ -623,21 +630,19 @@ impl<'a> Plan<'a> {
             total += bytes;
             left.messages_max -= messages.len();
             left.bytes_max = left.bytes_max.saturating_sub(bytes);
-            let must_stop = self.ranking.is_some() && self.leaves_messages(&selection);
             selections.push(selection);
             all.extend(messages);
             // A smaller message of a lower level could fit, and overtake the rest of this queue.
-            if must_stop {
+            if self.ranking.is_some() && self.has_messages(queue, unread) {
                 break;
             }
         }
         Ok(Some((selections, all)))
     }
 
-    fn leaves_messages(&self, selection: &PopSelection) -> bool {
-        let (topic, queue) = self.locate(selection.queue);
-        let scanned = selection.scanned.as_ref();
-        scanned.is_some_and(|scanned| self.node.store.messages_from(topic, queue, scanned.end) > 0)
+    fn has_messages(&self, queue: PopQueue, offsets: Range<i64>) -> bool {
+        let (topic, queue) = self.locate(queue);
+        self.node.store.messages_in(topic, queue, offsets) > 0
     }
 
     async fn read_again(

@@ -152,6 +152,27 @@ async fn a_small_message_does_not_overtake_large_urgent_ones() {
 }
 
 #[apply(simulated)]
+async fn urgent_messages_that_the_filter_excludes_hold_up_no_other() {
+    let cluster = start().await;
+    let leader = cluster.connect_leader().await;
+    let other = ranked(3, "urgent").with_tag("other");
+    put(&leader, &ranked(0, "routine").with_tag("mine")).await;
+    put(&leader, &other).await;
+    let stream = |_| async {
+        loop {
+            put(&leader, &other).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = join_all((0..8).map(stream)) => unreachable!("the streams do not end"),
+        popped = pop(&leader, pop_of(1).with("exp", "mine").with("pollTime", 0)) => {
+            assert_eq!(priorities(&popped), [0]);
+        }
+    }
+}
+
+#[apply(simulated)]
 async fn a_retry_does_not_wait_for_the_backlog() {
     let cluster = start().await;
     let leader = cluster.connect_leader().await;
