@@ -11,13 +11,13 @@ use serde_json::json;
 
 use super::Admin;
 use super::topics::requested_page;
-use crate::api::Refusal;
+use crate::api::{Cause, Refusal};
 use crate::broker::context::attributes::check_value;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::endpoint::{Endpoint, Prepared, admin};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::protocol::attributes::Scope;
+use crate::protocol::attributes::{PRIORITY_FACTOR, Scope};
 use crate::protocol::body::from_json;
 use crate::protocol::body::groups::{GroupSettings, group_table};
 use crate::protocol::body::json;
@@ -111,21 +111,7 @@ pub(crate) fn requested_group(
 ) -> Result<SubscriptionGroupConfig, Refusal> {
     let name = asked.group_name.unwrap_or_default();
     names::check_group(&name).map_err(invalid)?;
-    for (key, value) in asked.attributes.unwrap_or_default() {
-        match key.split_at_checked(1) {
-            Some(("+", key)) => {
-                let stored = attributes.get(key).map(String::as_str);
-                check_value(Scope::Group, key, &value, stored)?;
-                attributes.insert(key.to_string(), value)
-            }
-            Some(("-", key)) => attributes.remove(key),
-            _ => {
-                let key = truncate_for_remark(&key);
-                let why = format!("attribute {key} must begin with + (set) or - (delete)");
-                return Err(invalid(why));
-            }
-        };
-    }
+    change_attributes(&mut attributes, &asked.attributes.unwrap_or_default())?;
     let defaults = SubscriptionGroupConfig::new(&name);
     let broker_id = in_range("brokerId", asked.broker_id, u32::MAX)?;
     let when_slow = asked.which_broker_when_consume_slowly;
@@ -161,6 +147,36 @@ pub(crate) fn requested_group(
              shorten attributes or groupRetryPolicy"
         ))),
     }
+}
+
+fn change_attributes(
+    attributes: &mut BTreeMap<String, String>,
+    changes: &BTreeMap<String, String>,
+) -> Result<(), Refusal> {
+    for (change, value) in changes {
+        let shown = truncate_for_remark(change);
+        let malformed = |why| Err(Cause::Malformed.refusal(format!("attribute {shown} {why}")));
+        match change.split_at_checked(1) {
+            Some(("+", key)) if changes.contains_key(&format!("-{key}")) => {
+                return malformed("is specified twice");
+            }
+            Some(("+", key)) => {
+                let stored = attributes.get(key).map(String::as_str);
+                check_value(Scope::Group, key, value, stored)?;
+                attributes.insert(key.to_string(), value.clone());
+            }
+            Some(("-", key)) => {
+                if attributes.remove(key).is_none() && key != PRIORITY_FACTOR {
+                    return malformed("deletes a nonexistent key");
+                }
+            }
+            _ => {
+                let why = format!("attribute {shown} must begin with + (set) or - (delete)");
+                return Err(invalid(why));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn in_range(name: &str, asked: Option<i64>, most: u32) -> Result<Option<u32>, Refusal> {

@@ -53,8 +53,15 @@ async fn group_settings_are_validated_and_survive_a_failover() {
             "{refused:?}"
         );
     }
-    for (key, value) in [("no.such.key", "1"), ("priority.factor", "101")] {
-        let attributes = json!({format!("+{key}"): value});
+    for (key, attributes) in [
+        ("no.such.key", json!({"+no.such.key": "1"})),
+        ("no.such.key", json!({"-no.such.key": ""})),
+        ("priority.factor", json!({"+priority.factor": "101"})),
+        (
+            "twice",
+            json!({"+priority.factor": "1", "-priority.factor": ""}),
+        ),
+    ] {
         let refused = update(
             &broker,
             &json!({"groupName": "g", "attributes": attributes}),
