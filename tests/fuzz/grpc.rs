@@ -229,7 +229,7 @@ fn valid(method: &str, handles: &Handles, input: &mut Input<'_>) -> Vec<u8> {
             };
             grpc::TelemetryCommand {
                 status: None,
-                command: Some(grpc::Command::Settings(settings)),
+                command: Some(grpc::Command::Settings(settings.into())),
             }
             .encode_to_vec()
         }

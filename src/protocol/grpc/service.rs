@@ -280,7 +280,7 @@ pub struct TelemetryCommand {
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Command {
     #[prost(message, tag = "2")]
-    Settings(Settings),
+    Settings(Box<Settings>),
     #[prost(message, tag = "3")]
     ThreadStackTrace(ThreadStackTrace),
     #[prost(message, tag = "4")]

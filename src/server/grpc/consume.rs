@@ -19,7 +19,7 @@ use super::handles::ReceiptHandle;
 use super::message::{from_record, is_compressed};
 use super::session::Session;
 use super::status::{self, combined, require};
-use super::telemetry::{POLL_MAX, subscription};
+use super::telemetry::{POLL_MAX, no_lite_topics, subscription};
 use crate::api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientChannel, ClientRequest,
     ClientResponse, DeadLetterRequest, PopRequest, PopResponse, PopSource, QueueAck, Refusal,
@@ -58,6 +58,9 @@ pub(super) async fn receive(
     stream: WatchedStream,
 ) -> Result<BoxStream<'static, Content>, Status> {
     let session = call.session();
+    if session.lite.initialized() {
+        return Err(no_lite_topics());
+    }
     let attempt = request.attempt_id().to_string();
     let repetitions = session.count_repetition(&attempt);
     let tracked = request

@@ -127,7 +127,7 @@ async fn refuse_lite_topics(
     _: &Call,
     (): (),
 ) -> Result<grpc::SyncLiteSubscriptionResponse, Status> {
-    Err(Code::NotImplemented.because("lite topics are not supported"))
+    Err(telemetry::no_lite_topics())
 }
 
 async fn receive(incoming: Incoming) -> Served {

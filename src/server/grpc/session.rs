@@ -113,6 +113,8 @@ pub(super) struct Session {
     /// The time at which the client last failed to read a batch.
     failed_batch: Mutex<Option<Instant>>,
     pub polls: Arc<polls::Polls>,
+    /// Set for a consumer of lite topics, which must not receive the messages of their parent.
+    pub lite: SetOnce<()>,
     closed: SetOnce<()>,
 }
 
@@ -129,6 +131,7 @@ impl Session {
             attempts: Mutex::default(),
             failed_batch: Mutex::default(),
             polls: Arc::default(),
+            lite: SetOnce::new(),
             closed: SetOnce::new(),
         })
     }

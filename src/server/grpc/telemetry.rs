@@ -114,8 +114,8 @@ async fn read(
         })?;
         match received.command.clone() {
             Some(Command::Settings(settings)) => {
-                let settings = complete(call, settings).await.map_err(stream_error)?;
-                let _ = replies.send(call.session().outgoing(Command::Settings(settings)));
+                let settings = complete(call, *settings).await.map_err(stream_error)?;
+                let _ = replies.send(call.session().outgoing(Command::Settings(settings.into())));
             }
             Some(
                 Command::ThreadStackTrace(grpc::ThreadStackTrace { nonce, .. })
@@ -160,6 +160,14 @@ async fn complete(call: &Call, mut settings: Settings) -> Result<Settings, Statu
                 strategy: Some(Strategy::ExponentialBackoff(SEND_BACKOFF)),
             }
         }
+        // Java reports only that a refused stream is closed. With these settings, it starts, and
+        // shows the refusal of its first subscription.
+        Some(PubSub::Subscription(wanted)) if is_lite(client_type) => {
+            let _ = call.session().lite.set(());
+            wanted.lite_subscription_quota = Some(i32::MAX);
+            wanted.max_lite_topic_size = Some(i32::MAX);
+            retry_policy(&SubscriptionGroupConfig::new(""), call.library().backoff)
+        }
         Some(PubSub::Subscription(wanted)) => {
             let group = subscribe(call, wanted, is_push(client_type)?).await?;
             wanted.fifo = Some(group.orderly);
@@ -177,15 +185,23 @@ async fn complete(call: &Call, mut settings: Settings) -> Result<Settings, Statu
     Ok(settings)
 }
 
+fn is_lite(client_type: ClientType) -> bool {
+    matches!(
+        client_type,
+        ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer
+    )
+}
+
+/// Returns the refusal of each call of a lite consumer.
+pub(super) fn no_lite_topics() -> Status {
+    Code::NotImplemented
+        .because("lite topics are not supported: use a push consumer or a simple consumer")
+}
+
 fn is_push(client_type: ClientType) -> Result<bool, Status> {
-    require(
-        !matches!(
-            client_type,
-            ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer
-        ),
-        Code::NotImplemented,
-        "lite topics are not supported: use a push consumer or a simple consumer",
-    )?;
+    if is_lite(client_type) {
+        return Err(no_lite_topics());
+    }
     let is_served = matches!(
         client_type,
         ClientType::PushConsumer | ClientType::SimpleConsumer

@@ -236,14 +236,19 @@ impl Client {
 
     /// Opens a telemetry stream, sends the settings, and keeps the stream open.
     pub async fn telemetry(&self, pub_sub: grpc::PubSub) -> Responses {
+        self.telemetry_as(grpc::ClientType::PushConsumer, pub_sub)
+            .await
+    }
+
+    pub async fn telemetry_as(&self, kind: grpc::ClientType, pub_sub: grpc::PubSub) -> Responses {
         let settings = grpc::Settings {
-            client_type: Some(grpc::ClientType::PushConsumer.into()),
+            client_type: Some(kind.into()),
             pub_sub: Some(pub_sub),
             ..Default::default()
         };
         let command = grpc::TelemetryCommand {
             status: None,
-            command: Some(grpc::Command::Settings(settings)),
+            command: Some(grpc::Command::Settings(settings.into())),
         };
         let body = stream::iter([framed(&command.encode_to_vec())]).chain(stream::pending());
         self.open("Telemetry", body)

@@ -641,13 +641,15 @@ async fn messages_that_a_push_consumer_has_not_read_are_not_renewed() {
 #[apply(simulated)]
 async fn a_lite_consumer_learns_that_lite_topics_are_missing() {
     let cluster = start(Setup::single(), 1).await;
-    let heartbeat = grpc::HeartbeatRequest {
-        group: named(GROUP),
-        client_type: grpc::ClientType::LitePushConsumer.into(),
-    };
-    let status = client(&cluster, 0)
-        .await
-        .status("Heartbeat", &heartbeat)
-        .await;
+    let client = client(&cluster, 0).await;
+    client.send(&plain("of the parent")).await;
+    let wanted = grpc::PubSub::Subscription(Default::default());
+    let kind = grpc::ClientType::LitePushConsumer;
+    let mut stream = client.telemetry_as(kind, wanted).await;
+    let settings: grpc::TelemetryCommand = stream.next().await.unwrap();
+    assert!(matches!(settings.command, Some(Command::Settings(_))));
+    let status = client.status("SyncLiteSubscription", &()).await;
+    assert!(status.message.contains("lite topics"), "{status:?}");
+    let (status, _) = client.try_receive(&poll(GROUP, TOPIC)).await;
     assert!(status.message.contains("lite topics"), "{status:?}");
 }

@@ -133,11 +133,11 @@ impl GrpcConsumer {
         };
         let request = grpc::TelemetryCommand {
             status: None,
-            command: Some(grpc::Command::Settings(grpc::Settings {
+            command: Some(grpc::Command::Settings(Box::new(grpc::Settings {
                 client_type: Some(ClientType::SimpleConsumer.into()),
                 pub_sub: Some(grpc::PubSub::Subscription(subscription)),
                 ..Default::default()
-            })),
+            }))),
         };
         let mut telemetry = channel.start("Telemetry", request, false).await?;
         telemetry.read::<grpc::TelemetryCommand>().await?;

@@ -105,7 +105,7 @@ fn request(method: &str, topic: &str, group: &str, subjects: &[Subject]) -> Vec<
             };
             grpc::TelemetryCommand {
                 status: None,
-                command: Some(grpc::Command::Settings(settings)),
+                command: Some(grpc::Command::Settings(settings.into())),
             }
             .encode_to_vec()
         }
