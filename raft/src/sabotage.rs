@@ -310,6 +310,10 @@ registry! {
     PulledRetryMoved = "pulled-retry-moved";
     /// The leader moves a retry to the POP retry topic of a topic that its group does not pop.
     UnpoppedRetryMoved = "unpopped-retry-moved";
+    /// The leader copies retries while a pending reset ignores its commits.
+    RetryResetKept = "retry-reset-kept";
+    /// A node sends no ping while it receives responses.
+    PingOnlyWhenIdle = "ping-only-when-idle";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

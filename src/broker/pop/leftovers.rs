@@ -40,7 +40,7 @@ pub(super) const SCHEDULE: Schedule<Pops> = Schedule {
     step: |node, ()| Box::pin(round(node)),
 };
 
-/// A retry that may move, with the POP retry topic of its original topic.
+/// A retry that may move, with its destination topic.
 type Move<'a> = (&'a Bytes, String);
 
 /// Returns whether any message has moved. A queue that cannot be read does not stop the rest.
@@ -78,8 +78,10 @@ async fn move_retries(
         .iter()
         .map_while(|message| Some((message, destination(node, &left.group, message)?)))
         .collect();
+    if moves.is_empty() || !take_over(node, left, since).await? {
+        return Ok(false);
+    }
     match left.queue {
-        _ if moves.is_empty() => return Ok(false),
         0 => requeue(node, left, &moves).await?,
         _ => copy_to_first_queue(node, left, &moves, since).await?,
     }
@@ -92,19 +94,64 @@ fn committed(node: &Pops, left: &DueRetries) -> Option<i64> {
         .consumer_offset(&left.group, &left.topic, left.queue)
 }
 
-/// Returns the POP retry topic for a retry, or `None` if the retry must wait for a pull.
+fn queue_of(left: &DueRetries) -> QueueId {
+    QueueId {
+        topic: left.topic.clone(),
+        queue: left.queue,
+    }
+}
+
+/// The command has no effect after a reset of the offset, or in a recreated topic.
+fn commit(left: &DueRetries, offset: i64, since: u64) -> Write {
+    Write::from(Command::CommitPulled {
+        group: left.group.clone(),
+        queue: queue_of(left),
+        offset,
+        since,
+    })
+}
+
+/// Stores a first offset, or follows a pending reset as a pull would, and returns whether that has
+/// succeeded. A pending reset ignores commits, so each round would copy the same retries.
+async fn take_over(node: &Proposing<Pops>, left: &DueRetries, since: u64) -> Result<bool, Refusal> {
+    let reset = node
+        .store
+        .pending_reset(&left.group, &left.topic, left.queue)
+        .filter(|_| !sabotage::on(Sabotage::RetryResetKept));
+    let mut writes = Vec::new();
+    if let Some((offset, _)) = reset {
+        let follow = |arrived| Command::FollowReset {
+            group: left.group.clone(),
+            queue: queue_of(left),
+            offset,
+            arrived,
+        };
+        writes.extend([false, true].map(follow).map(Write::from));
+    } else if committed(node, left).is_none() {
+        writes.push(commit(left, left.messages[0].0, since));
+    }
+    let count = writes.len();
+    Ok(delivery::deliver(node, writes).await? == count)
+}
+
+/// Returns the topic that a retry moves to, or `None` if the retry must wait for a pull. No group
+/// can pop a deleted topic, so its retries become dead letters instead of holding up the others.
 fn destination(node: &Pops, group: &str, message: &Bytes) -> Option<String> {
     let record = Record::stored(message);
-    let origin = reserved_value(record.properties(), property::RETRY_TOPIC)?;
-    let topic = names::pop_retry_topic(group, origin);
+    let origin = reserved_value(record.properties(), property::RETRY_TOPIC);
     let is_popped =
-        node.store.is_popping(group, origin) || sabotage::on(Sabotage::UnpoppedRetryMoved);
+        |origin| node.store.is_popping(group, origin) || sabotage::on(Sabotage::UnpoppedRetryMoved);
+    let topic = match origin.filter(|origin| node.store.has_topic(origin)) {
+        Some(origin) if is_popped(origin) => names::pop_retry_topic(group, origin),
+        Some(_) => return None,
+        None => names::dlq_topic(group),
+    };
     let has_waited = node.wall_time_ms() - record.store_ms() >= UNREAD_MS;
     let has_queue = node
         .store
         .topic(&topic)
         .is_none_or(|topic| topic.read_queues > 0);
-    (is_popped && has_waited && has_queue).then_some(topic)
+    (has_waited && has_queue).then_some(topic)
 }
 
 fn copy(node: &Pops, message: &Bytes, topic: &str) -> Messages {
@@ -127,15 +174,7 @@ async fn requeue(
         };
         Write::from(Change::Requeue(Box::new(from), copy(node, message, topic)))
     };
-    let mut writes: Vec<_> = moves.iter().map(write_of).collect();
-    if committed(node, left).is_none() {
-        writes[0].first.push(Command::CommitOffset {
-            group: left.group.clone(),
-            topic: left.topic.clone(),
-            queue: 0,
-            offset: left.messages[0].0,
-        });
-    }
+    let writes = moves.iter().map(write_of).collect();
     delivery::deliver(node, writes).await.map(drop)
 }
 
@@ -151,15 +190,6 @@ async fn copy_to_first_queue(
         return Ok(());
     }
     let (last, _) = &moves[moves.len() - 1];
-    // This command has no effect after a reset of the offset, or in a recreated topic.
-    let commit = Command::CommitPulled {
-        group: left.group.clone(),
-        queue: QueueId {
-            topic: left.topic.clone(),
-            queue: left.queue,
-        },
-        offset: Record::stored(last).queue_offset() + 1,
-        since,
-    };
-    delivery::deliver(node, vec![commit.into()]).await.map(drop)
+    let commit = commit(left, Record::stored(last).queue_offset() + 1, since);
+    delivery::deliver(node, vec![commit]).await.map(drop)
 }

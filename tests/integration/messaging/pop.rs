@@ -15,6 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const LONG: Duration = Duration::from_secs(3_600);
 const GET_CONSUME_STATS: i32 = 208;
 const UPDATE_GROUP: i32 = 200;
+const RESET_OFFSET: i32 = 222;
 const BATCH_ACK: i32 = 200_151;
 
 async fn start(setup: Setup, queues: i32) -> (Cluster, Connection) {
@@ -163,27 +164,66 @@ async fn the_retries_of_a_stopped_pull_consumer_follow_its_group_to_pop_once() {
 }
 
 #[apply(simulated)]
-async fn the_retries_of_every_queue_follow_their_group_through_a_failover() {
-    let (mut cluster, to) = start(Setup::default(), 1).await;
+async fn a_retry_of_a_deleted_topic_becomes_a_dead_letter_and_holds_up_no_other() {
+    let (cluster, to) = start(Setup::single(), 1).await;
+    cluster.create_topic("deleted", 1).await;
+    put(&to, &Message::new("deleted", 0, "other", "body")).await;
+    fill(&to, 0, 0..1).await;
+    send_all_back(&to, "deleted", 1).await;
+    send_all_back(&to, TOPIC, 1).await;
+    to.delete_topic("deleted").await.unwrap();
+    assert!(pop(&to, waiting()).await.is_empty());
+    assert_eq!(keys(&pop_moved_retries(&to).await), [("0", 1)]);
+    assert_eq!(to.max_offset("%DLQ%g", 0).await, Ok(1));
+}
+
+/// Leaves 120 retries of a pull consumer in three queues, and lets the group pop.
+async fn start_with_three_retry_queues() -> (Cluster, Connection) {
+    let (cluster, to) = start(Setup::default(), 1).await;
     let group = json!({"groupName": GROUP, "retryQueueNums": 3});
-    call_ok(
-        &to,
-        Frame::request(UPDATE_GROUP).with_body(group.to_string()),
-    )
-    .await;
+    let update = Frame::request(UPDATE_GROUP).with_body(group.to_string());
+    call_ok(&to, update).await;
     fill(&to, 0, 0..120).await;
     send_all_back(&to, TOPIC, 120).await;
     assert!(pop(&to, waiting()).await.is_empty());
+    (cluster, to)
+}
+
+async fn pop_moved_retries(to: &Connection) -> Vec<Popped> {
+    sleep(3 * PATIENCE).await;
+    let mut retries = Vec::new();
+    while let more @ [_, ..] = &pop(to, now()).await[..] {
+        retries.extend_from_slice(more);
+    }
+    retries
+}
+
+#[apply(simulated)]
+async fn the_retries_of_every_queue_follow_their_group_through_a_failover() {
+    let (mut cluster, to) = start_with_three_retry_queues().await;
     let mut retries = pop(&to, waiting().with("maxMsgNums", 1)).await;
     cluster.kill(&[cluster.leader().await]);
     let to = cluster.connect_leader().await.with_timeout(2 * PATIENCE);
-    sleep(3 * PATIENCE).await;
-    while let more @ [_, ..] = &pop(&to, now()).await[..] {
-        retries.extend_from_slice(more);
-    }
+    retries.extend(pop_moved_retries(&to).await);
     let distinct = BTreeSet::from_iter(keys(&retries));
     assert_eq!(distinct.len(), 120, "I-72 every retry follows");
     assert!(retries.len() <= 120 + 32, "only one round is repeated");
+}
+
+#[apply(simulated)]
+async fn the_retries_of_every_queue_follow_their_group_once_after_each_reset() {
+    let (_cluster, to) = start_with_three_retry_queues().await;
+    assert_eq!(pop_moved_retries(&to).await.len(), 120);
+    let in_second_queue = to.max_offset("%RETRY%g", 1).await.unwrap();
+    let reset = Frame::request(RESET_OFFSET)
+        .with("topic", "%RETRY%g")
+        .with("group", GROUP)
+        .with("timestamp", 0)
+        .with("queueId", 1)
+        .with("offset", 0);
+    call_ok(&to, reset).await;
+    let again = pop_moved_retries(&to).await.len() as i64;
+    assert_eq!(again, in_second_queue, "I-72 a reset repeats a retry once");
 }
 
 #[apply(simulated)]

@@ -21,6 +21,7 @@ use crate::peer::wire::handshake::Welcome;
 use crate::peer::wire::writer::{
     FrameLanes, HARD_IDLE_TIMEOUT, Outgoing, Progress, Ticket, lanes, write_frames,
 };
+use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::TypeConfig;
 
 /// A ping is sent when nothing has been received for this long, or nothing has been sent for twice
@@ -312,7 +313,9 @@ async fn watch(control: &mpsc::Sender<Outgoing>, progress: &Progress) -> String 
         if progress.is_dead() {
             return format!("nothing received for {} ms", idle.as_millis());
         }
-        if (idle >= PING_EVERY || progress.since_written() >= 2 * PING_EVERY)
+        let is_quiet =
+            progress.since_written() >= 2 * PING_EVERY && !sabotage::on(Sabotage::PingOnlyWhenIdle);
+        if (idle >= PING_EVERY || is_quiet)
             && let Ok(ping) = OutFrame::new(Kind::Ping, 0, &[], &[])
         {
             // If the control lane is full, the responses to its queued frames replace the ping.
