@@ -9,7 +9,7 @@ use crate::admin::broker::{Broker, no_such_topic};
 use crate::admin::cluster::{Cluster, Common};
 use crate::args::Confirm;
 use quorumlog::client::Request;
-use quorumlog::protocol::attributes::MESSAGE_TYPE;
+use quorumlog::protocol::attributes::{MESSAGE_TYPE, PRIORITY};
 use quorumlog::protocol::body::TopicSettings;
 use quorumlog::protocol::codes::request as code;
 use quorumlog::protocol::names::{AUTO_CREATE_TOPIC, QUEUES_MAX};
@@ -148,10 +148,13 @@ fn summary(topic: &TopicSettings) -> Value {
 fn describe(before: &TopicSettings, after: &TopicSettings) -> String {
     let (mut parts, both) = (Vec::new(), [before, after]);
     let [old, new] = both.map(|topic| topic.write_queue_nums);
+    let was_ranked = message_type(before) == PRIORITY;
     if old != new {
-        parts.push(format!(
-            "queues {old} -> {new}, so keys move to other queues"
-        ));
+        let effect = match was_ranked {
+            true => "stored messages keep their old levels",
+            false => "keys move to other queues",
+        };
+        parts.push(format!("queues {old} -> {new}, so {effect}"));
     }
     let [old, new] = both.map(|topic| topic.read_queue_nums);
     if new < old {
@@ -163,6 +166,9 @@ fn describe(before: &TopicSettings, after: &TopicSettings) -> String {
     }
     for [old, new] in [both.map(permission), both.map(message_type)] {
         parts.extend((old != new).then(|| format!("{old} -> {new}")));
+    }
+    if was_ranked && message_type(after) != PRIORITY {
+        parts.push("messages with a priority are refused".to_string());
     }
     if parts.is_empty() {
         return "no change".to_string();
