@@ -314,6 +314,8 @@ registry! {
     RetryResetKept = "retry-reset-kept";
     /// A node sends no ping while it receives responses.
     PingOnlyWhenIdle = "ping-only-when-idle";
+    /// The task of a link reads for as long as bytes are ready, and writes nothing meanwhile.
+    ReaderNeverYields = "reader-never-yields";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

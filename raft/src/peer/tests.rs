@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream};
 use openraft::entry::EntryPayload;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -29,7 +29,7 @@ use crate::storage::entry::{
 use crate::types::{EntryId, NodeId, Peer, WriteKind};
 
 /// A fake node. It acknowledges streamed appends only while `open` is true, grants votes, and
-/// denies pre-votes.
+/// denies pre-votes. It echoes calls, and delays `[b'w', n]` by `n` tenths of a second.
 struct FakeNode {
     open: watch::Receiver<bool>,
     streamed: AtomicUsize,
@@ -111,6 +111,9 @@ impl Inbound for Shared {
         let fake = self.0.clone();
         Box::pin(async move {
             fake.called.lock().unwrap().push(request.clone());
+            if let [b'w', tenths] = request[..] {
+                tokio::time::sleep(Duration::from_millis(100) * tenths.into()).await;
+            }
             request
         })
     }
@@ -369,6 +372,16 @@ async fn the_listener_reports_a_disconnected_node() {
     assert_eq!(answer.unwrap(), "echo");
     link.stop();
     until(|| pair.fake.lost.load(Ordering::SeqCst) == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_carries_only_responses_stays_open() {
+    let pair = pair().await;
+    let link = pair.network.links.get(2).unwrap();
+    let call = |tenths| link.call(vec![b'w', tenths].into(), Duration::from_secs(20));
+    for response in join_all((0..100).map(call)).await {
+        response.expect("the connection stays open");
+    }
 }
 
 /// Only the multi-threaded scheduler reorders tasks, and it cannot pause time.

@@ -354,7 +354,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         received: impl Fn(),
     ) -> Result<Option<Frame>, FrameError> {
         loop {
-            if self.unyielded >= YIELD_BYTES {
+            if self.unyielded >= YIELD_BYTES && !sabotage::on(Sabotage::ReaderNeverYields) {
                 self.unyielded = 0;
                 tokio::task::yield_now().await;
             }

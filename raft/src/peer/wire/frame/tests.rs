@@ -34,6 +34,28 @@ fn read_all(bytes: &[u8]) -> Result<Vec<Frame>, FrameError> {
     })
 }
 
+/// On a busy machine, large responses can arrive faster than the task reads them.
+#[test]
+fn a_reader_with_a_backlog_lets_its_task_write() {
+    let frame = OutFrame::new(Kind::Call, 1, &vec![0; 1 << 20], &[]).unwrap();
+    let backlog = bytes_of(&frame).repeat(32);
+    let mut reader = FrameReader::new(&backlog[..], MAX_FRAME_BYTES, READ_TIMEOUT);
+    let mut frames = 0;
+    run(async {
+        let reading = async {
+            while reader.next().await.unwrap().is_some() {
+                frames += 1;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = reading => {}
+            () = std::future::ready(()) => {}
+        }
+    });
+    assert!(frames <= 4, "the writer has waited for {frames} frames");
+}
+
 fn kinds() -> impl Strategy<Value = Kind> {
     proptest::sample::select(Kind::ALL.to_vec())
 }
