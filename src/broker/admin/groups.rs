@@ -157,7 +157,7 @@ fn change_attributes(
         let shown = truncate_for_remark(change);
         let malformed = |why| Err(Cause::Malformed.refusal(format!("attribute {shown} {why}")));
         match change.split_at_checked(1) {
-            Some(("+", key)) if changes.contains_key(&format!("-{key}")) => {
+            Some(("+", key)) if changes.contains_key(&["-", key].concat()) => {
                 return malformed("is specified twice");
             }
             Some(("+", key)) => {

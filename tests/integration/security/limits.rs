@@ -151,7 +151,9 @@ fn attacks() -> Vec<Attack> {
         attack("maxClientBufferBytes", None, 150, Ignores(200), |_| {
             about("big", "g", 0).request(11)
         }),
-        attack("maxClientBufferBytes", None, 150, Ignores(200), |at| long_poll(at).with("topic", "big")),
+        attack("maxClientBufferBytes", None, 150, Ignores(200), |at| {
+            long_poll(at).with("topic", "big")
+        }),
         attack("maxWriteQueueBytes", Some(24 << 20), 24, Pipelines(8), large_send),
         attack("maxQueuedReads", Some(200), 8, Pipelines(500), |_| {
             Subject { key: "k".into(), ..named("many") }.request(12)
