@@ -30,6 +30,8 @@ QUERIES += [re.fullmatch(r"(.*) (==|<|>=?) [\d.]+", rule["expr"])[1] for rule in
 NEEDS_OTHER_ROLE = re.compile("quorumlog_(witness|remote|group_address)_|quorumlog-address")
 # These metrics need a certificate, a loss or differing files. test_alerts.py checks them.
 NEEDS_FAULT = re.compile("quorumlog_(tls|deleted_unread|setting)_")
+# clients/test_changes.py runs the scheduled backup, and checks its metric.
+NEEDS_BACKUP = re.compile("quorumlog_last_backup_")
 TRUTHS = {
     "up": 3,
     'quorumlog_has_leader{zone="a\\"b"}': 3,
@@ -59,9 +61,8 @@ TRUTHS = {
 
 
 def usual(texts):
-    return [
-        text for text in texts if not NEEDS_OTHER_ROLE.search(text) and not NEEDS_FAULT.search(text)
-    ]
+    needs = [NEEDS_OTHER_ROLE, NEEDS_FAULT, NEEDS_BACKUP]
+    return [text for text in texts if not any(need.search(text) for need in needs)]
 
 
 def shapes(text):
