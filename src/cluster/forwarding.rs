@@ -26,9 +26,8 @@ use super::stream::{CopyResult, Stall};
 use crate::api::{Cause, ClientRequest, LogPoint, Outcome, Principal, REPLY_WITHIN, Refusal};
 use crate::limits::{Limits, LogRateLimit, Permit};
 
-/// A waiting write counts as at least this many bytes, and a waiting read counts once more for each
-/// multiple.
-const REQUEST_BYTES: usize = 4 * 1024;
+/// A waiting write counts as at least this many bytes.
+const WRITE_BYTES_MIN: usize = 4 * 1024;
 /// The maximum number of concurrent calls for other reads. Further reads wait at this node.
 const READS_MAX: usize = CALLS_PER_LINK / 4;
 /// The part of [`READS_MAX`] that parked long polls may use. One message can wake thousands of
@@ -79,13 +78,13 @@ impl Forwarding {
 
     /// Counts a request that is forwarded or waits for a leader against its owner's share.
     pub fn admit(&self, request: &Request) -> Result<Permit, Refusal> {
-        let bytes = request.memory_bytes();
         let (quota, amount) = if request.body.kind().is_write() {
-            (&self.limits.write_queue, bytes.max(REQUEST_BYTES))
+            let bytes = request.memory_bytes().max(WRITE_BYTES_MIN);
+            (&self.limits.write_queue, bytes as u64)
         } else {
-            (&self.limits.queued_reads, 1 + bytes / REQUEST_BYTES)
+            (&self.limits.queued_reads, request.read_weight())
         };
-        Ok(quota.acquire(request.caller.owner(), amount as u64)?)
+        Ok(quota.acquire(request.caller.owner(), amount)?)
     }
 
     /// Returns a permit for a long poll at the leader, unless the request is too large or the limit

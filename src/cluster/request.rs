@@ -101,7 +101,7 @@ impl Request {
 
     /// Returns the amount that a waiting read counts against `maxQueuedReads`: 1 for each 4 KiB.
     pub fn read_weight(&self) -> u64 {
-        1 + self.wire_bytes as u64 / 4096
+        1 + self.memory_bytes() as u64 / 4096
     }
 
     /// Returns the id of a write.

@@ -318,7 +318,7 @@ impl Context {
         memory: &ResponseMemory,
     ) -> Result<(), Refusal> {
         let queued_reads = &self.cluster.limits.queued_reads;
-        let _queued = queued_reads.acquire(request.caller.owner(), 1)?;
+        let _queued = queued_reads.acquire(request.caller.owner(), request.read_weight())?;
         request.wait_for(memory).await
     }
 
