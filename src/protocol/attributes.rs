@@ -95,6 +95,11 @@ pub fn check(scope: Scope, key: &str, value: &str) -> Result<(), AttributeError>
     }
 }
 
+/// Returns whether RocketMQ has this key, even if its feature is missing here.
+pub fn is_known(scope: Scope, key: &str) -> bool {
+    check(scope, key, Default::default()) != Err(AttributeError::UnknownKey)
+}
+
 /// Parses a value of [`PRIORITY_FACTOR`].
 pub fn percentage(value: &str) -> Option<u32> {
     value.parse().ok().filter(|percent| *percent <= 100)

@@ -12,12 +12,12 @@ use serde_json::json;
 use super::Admin;
 use super::topics::requested_page;
 use crate::api::{Cause, Refusal};
-use crate::broker::context::attributes::check_value;
+use crate::broker::context::attributes::{check_deletion, check_value};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::endpoint::{Endpoint, Prepared, admin};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::protocol::attributes::{PRIORITY_FACTOR, Scope};
+use crate::protocol::attributes::Scope;
 use crate::protocol::body::from_json;
 use crate::protocol::body::groups::{GroupSettings, group_table};
 use crate::protocol::body::json;
@@ -155,10 +155,10 @@ fn change_attributes(
 ) -> Result<(), Refusal> {
     for (change, value) in changes {
         let shown = truncate_for_remark(change);
-        let malformed = |why| Err(Cause::Malformed.refusal(format!("attribute {shown} {why}")));
         match change.split_at_checked(1) {
             Some(("+", key)) if changes.contains_key(&["-", key].concat()) => {
-                return malformed("is specified twice");
+                let why = format!("attribute {shown} is specified twice");
+                return Err(Cause::Malformed.refusal(why));
             }
             Some(("+", key)) => {
                 let stored = attributes.get(key).map(String::as_str);
@@ -166,9 +166,7 @@ fn change_attributes(
                 attributes.insert(key.to_string(), value.clone());
             }
             Some(("-", key)) => {
-                if attributes.remove(key).is_none() && key != PRIORITY_FACTOR {
-                    return malformed("deletes a nonexistent key");
-                }
+                check_deletion(Scope::Group, key, attributes.remove(key).is_some())?;
             }
             _ => {
                 let why = format!("attribute {shown} must begin with + (set) or - (delete)");

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::errors::truncate_for_remark;
 use crate::api::{Cause, MessageType, Refusal};
 use crate::protocol::attributes::{
-    self, CLEANUP_POLICY, LITE_EXPIRATION, MESSAGE_TYPE, PRIORITY, QUEUE_TYPE, RESERVE_TIME, Scope,
+    self, CLEANUP_POLICY, MESSAGE_TYPE, PRIORITY, QUEUE_TYPE, Scope,
 };
 
 /// Topic attributes that can be set only when the topic is created, with their defaults.
 const FIXED: [(&str, &str); 2] = [(QUEUE_TYPE, "SimpleCQ"), (CLEANUP_POLICY, "DELETE")];
-const CHANGEABLE: [&str; 3] = [MESSAGE_TYPE, RESERVE_TIME, LITE_EXPIRATION];
 
 /// Parses a topic's stored attributes, which are comma-separated `+key=value` pairs.
 pub(crate) fn read(kept: &str) -> BTreeMap<&str, &str> {
@@ -56,9 +55,9 @@ pub(crate) fn check_changes(before: Option<&str>, requested: &str) -> Result<(),
                 check_value(Scope::Topic, key, value, kept.get(key).copied())?;
                 key
             }
-            (None, Some(key)) if kept.contains_key(key) || CHANGEABLE.contains(&key) => key,
             (None, Some(key)) => {
-                return malformed(format!("attempt to delete a nonexistent key: {key}"));
+                check_deletion(Scope::Topic, key, kept.contains_key(key))?;
+                key
             }
             (None, None) => {
                 return malformed(format!("attribute {part:?} is neither +key=value nor -key"));
@@ -95,6 +94,16 @@ pub(crate) fn check_value(
         }
         _ => Ok(()),
     }
+}
+
+/// Checks the deletion of a key. A key that RocketMQ knows may be absent, because tools repeat the
+/// deletion at each node. Any other absent key is probably misspelt.
+pub(crate) fn check_deletion(scope: Scope, key: &str, is_stored: bool) -> Result<(), Refusal> {
+    if is_stored || attributes::is_known(scope, key) {
+        return Ok(());
+    }
+    let key = truncate_for_remark(key);
+    Err(Cause::Malformed.refusal(format!("attempt to delete a nonexistent key: {key}")))
 }
 
 #[cfg(test)]

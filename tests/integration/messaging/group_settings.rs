@@ -72,6 +72,9 @@ async fn group_settings_are_validated_and_survive_a_failover() {
             "{refused:?}"
         );
     }
+    // A tool repeats this deletion at each node, so the key is absent at the second one.
+    let repeated = json!({"groupName": "h", "attributes": {"-lite.bind.topic": ""}});
+    assert_eq!(update(&broker, &repeated).await.code, 0);
     cluster.kill(&[cluster.leader().await]);
     let broker = cluster.connect_leader().await;
     settings["attributes"] = json!({"priority.factor": "1"});
