@@ -3,7 +3,8 @@
 //! A pull consumer sends a failed message back to `%RETRY%group`, which no pop reads. If the group
 //! now pops the message's topic, the leader moves the message to the POP retry topic. The copy and
 //! the advance of the group's offset are one operation, which takes effect only if the offset still
-//! points at the message. A wrong move loses nothing: the next pulls move the message back.
+//! points at the message. A wrong move loses nothing: the next pulls move the message back. If the
+//! broker group lacks the message's topic, the message becomes a dead letter.
 //!
 //! At format level 1, that operation reads only queue 0. The retries of the other queues are first
 //! copied there. Their offset follows in a later entry, so a leader change can repeat a copy.

@@ -648,6 +648,12 @@ async fn a_lite_consumer_learns_that_lite_topics_are_missing() {
     let mut stream = client.telemetry_as(kind, wanted).await;
     let settings: grpc::TelemetryCommand = stream.next().await.unwrap();
     assert!(matches!(settings.command, Some(Command::Settings(_))));
+    let heartbeat = grpc::HeartbeatRequest {
+        group: named(GROUP),
+        client_type: kind.into(),
+    };
+    let status = client.status("Heartbeat", &heartbeat).await;
+    assert!(status.message.contains("lite topics"), "{status:?}");
     let status = client.status("SyncLiteSubscription", &()).await;
     assert!(status.message.contains("lite topics"), "{status:?}");
     let (status, _) = client.try_receive(&poll(GROUP, TOPIC)).await;

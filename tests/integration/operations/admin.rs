@@ -265,4 +265,11 @@ async fn the_cli_serves_a_priority_topic() {
         let error = run(&cluster, words).unwrap_err();
         assert!(error.contains(cause), "{words}: {error}");
     }
+    for (change, effect) in [
+        ("--queues 10", "keep their old levels"),
+        ("--message-type normal", "with a priority are refused"),
+    ] {
+        let printed = run(&cluster, &format!("topic update jobs {change} --yes")).unwrap();
+        assert!(printed.contains(effect), "{change}: {printed}");
+    }
 }
