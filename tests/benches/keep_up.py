@@ -1,10 +1,12 @@
 """Finds the highest rate of sends at which the Java client's consumer gains on its backlog."""
 
+import ctypes
 import json
 import os
 import subprocess
 import sys
 import time
+from pathlib import Path
 from statistics import median
 
 from harness import admin, builds
@@ -21,6 +23,9 @@ FIRST_RATE = 10_000
 IDLE_RATE = 10
 # The half seconds without progress after which a backlog counts as deleted.
 STALLS_MAX = 60
+# Linux's constants, which are the same on amd64 and arm64.
+SYS_PROCESS_MADVISE = 440
+MADV_PAGEOUT = 21
 
 
 def is_sustained(result, rate):
@@ -103,6 +108,26 @@ class Load:
         )
 
 
+def page_out(pid, directory):
+    """Unmaps the pages of a process's files in `directory`. `evict` skips mapped pages."""
+    syscall = ctypes.CDLL(None, use_errno=True).syscall
+    with open(os.pidfd_open(pid)) as process:
+        for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+            if f" {directory}/" not in line:
+                continue
+            start, end = (int(address, 16) for address in line.split()[0].split("-"))
+            iovec = (ctypes.c_size_t * 2)(start, end - start)
+            if syscall(SYS_PROCESS_MADVISE, process.fileno(), iovec, 1, MADV_PAGEOUT, 0) == -1:
+                raise OSError(ctypes.get_errno(), f"cannot page out {line}")
+
+
+def drop_cache(system):
+    for volume in set(system.volumes):
+        for process in system.processes.values():
+            page_out(process.pid, volume)
+        evict(volume)
+
+
 def measure(system, row, seconds):
     """Returns a result in the shape of `quorumlog bench latency`. Raises OSError."""
     builds.prepare("java-5")
@@ -111,9 +136,9 @@ def measure(system, row, seconds):
     java = builds.java("java-5", system.out, jvm=["-Xms1g", "-Xmx1g"])
     command = [*java, "clients.KeepUp", topic, str(row.in_flight), str(row.size)]
     variables = os.environ | dict(NAMESRV_ADDR=system.target[1])
-    cooled = set(system.volumes) if row.kind == "java-cold" else []
+    cooled = [system] if row.kind == "java-cold" else []
     pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     with subprocess.Popen(command, env=variables, **pipes) as process:
         return Load(process, seconds, system.cpu_seconds).measure(
-            lambda: [evict(path) for path in cooled]
+            lambda: [drop_cache(each) for each in cooled]
         )

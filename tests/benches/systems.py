@@ -304,6 +304,23 @@ class RocketMq(System):
             print(f"warning: {self.name} is still compiling. Raise --warm-up", file=sys.stderr)
         self.signal(signal.SIGSTOP)
 
+    def bench(self, row, warm_up, seconds):
+        """Frees the disk space of a Java row, which writes over 10 GB."""
+        earlier = self.full_segments()
+        result = super().bench(row, warm_up, seconds)
+        if row.kind.startswith("java"):
+            # RocketMQ keeps these files mapped, so a deletion would free nothing.
+            for path in self.full_segments() - earlier:
+                size = str(path.stat().st_size)
+                subprocess.run(["fallocate", "--punch-hole", "--length", size, path], check=True)
+        return result
+
+    def full_segments(self):
+        """Returns the files of the commit logs, except the active and the preallocated ones."""
+        patterns = ["n?/store/commitlog", "n?/store/dledger-*/data"]
+        logs = {log for volume in self.volumes for each in patterns for log in volume.glob(each)}
+        return {path for log in logs for path in sorted(log.iterdir())[:-3]}
+
     def warm_up(self, row, read_backlog):
         """Runs a row for its share of a pass. Another load would leave some code uncompiled."""
         seconds = self.PASS_SECONDS / len(self.rows)
