@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from statistics import median
 
@@ -136,9 +137,7 @@ def measure(system, row, seconds):
     java = builds.java("java-5", system.out, jvm=["-Xms1g", "-Xmx1g"])
     command = [*java, "clients.KeepUp", topic, str(row.in_flight), str(row.size)]
     variables = os.environ | dict(NAMESRV_ADDR=system.target[1])
-    cooled = [system] if row.kind == "java-cold" else []
+    cool = partial(drop_cache, system) if row.kind == "java-cold" else lambda: None
     pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     with subprocess.Popen(command, env=variables, **pipes) as process:
-        return Load(process, seconds, system.cpu_seconds).measure(
-            lambda: [drop_cache(each) for each in cooled]
-        )
+        return Load(process, seconds, system.cpu_seconds).measure(cool)
