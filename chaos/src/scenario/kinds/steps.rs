@@ -81,10 +81,12 @@ pub async fn follower(run: &mut Run) -> Result<Connection> {
     Ok(run.cluster.connect(at).await?)
 }
 
-/// Kills the leader and restarts it.
+/// Kills the leader, and restarts it once another node leads. After an earlier restart, it could
+/// win the election itself.
 pub async fn kill_leader(run: &mut Run) -> Result {
     let leader = run.cluster.leader().await?;
     let kill = run.inject(Fault::Kill(vec![leader])).await?;
+    run.cluster.leader().await?;
     run.end(kill).await
 }
 
