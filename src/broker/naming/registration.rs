@@ -14,6 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_raft::Role;
 use quorumlog_raft::group::Blocker;
 
 use super::local_group::ClusterSnapshot;
@@ -197,11 +198,14 @@ pub(crate) fn registration(
     let has_majority = inputs.reaches_majority();
     if let (ServerKind::RocketMq, Some(address)) = (server, &node.config.group_address) {
         // A node that is partitioned or behind would restore settings that have changed since.
-        let is_current = node.cluster.verdict().routes.is_ok()
-            && (has_majority || node.cluster.leadership().is_certainly_lost());
-        // The route would lose the address when the node that registered it last is stopped.
-        let is_drained = inputs.drained.contains(&own.node);
-        return (is_current && !is_drained).then(|| Registration {
+        let is_lost = node.cluster.leadership().is_certainly_lost();
+        let is_current = node.cluster.verdict().routes.is_ok() && (has_majority || is_lost);
+        // The route loses the address when the node that registered it last stops. A node in
+        // maintenance therefore registers only if the group may depend on it.
+        let is_needed = is_lost || view.leader == Some(own.node);
+        let is_drained = node.store.nodes_in_maintenance().contains(&own.node) && !is_needed;
+        let stays = view.role != Role::Stopped && !is_drained;
+        return (is_current && stays).then(|| Registration {
             lost_peers: REPEAT_AFTER.map(|time| group.unreachable_peers(time).len()),
             ..build(0, address)
         });
