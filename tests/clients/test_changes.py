@@ -26,9 +26,9 @@ class Changes(Site):
     """A group that version 1.0.0 has deployed, and a converted copy of its folder."""
 
     def __init__(self, network, options):
-        assert options.older, "name the previous release with --older"
+        assert options.older, "name version 1.0.0 with --older"
         super().__init__(
-            network, images.package(options.older, network.out, images.PREVIOUS_RELEASE)
+            network, images.package(options.older, network.out, images.FIRST_RELEASE)
         )
         self.packages = [self.package, images.package(options.binary, self.out)]
         self.execute(f"""PATH={self.package.with_suffix("")}/bin:$PATH

@@ -1,4 +1,4 @@
-"""Priority topics with the released gRPC clients, and beside nodes of the previous release.
+"""Priority topics with the released gRPC clients, and beside nodes of version 1.0.0.
 
 A program reads the commands `send BODY PRIORITY` and `receive COUNT`. It responds to each with one
 line that starts with `=`, and has `sent`, `failed ERROR`, or one BODY:PRIORITY for each message.

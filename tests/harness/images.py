@@ -17,7 +17,7 @@ PACKAGES = (
 # The program under test needs the C library of this machine.
 RELEASE = platform.freedesktop_os_release().get("VERSION_CODENAME")
 IMAGE = TARGET / "machines" / f"{RELEASE}-{zlib.crc32(PACKAGES.encode())}"
-PREVIOUS_RELEASE = re.search("(?m)^previous_release=(.*)", (ROOT / ".ci/run").read_text())[1]
+FIRST_RELEASE = re.search("(?m)^first_release=(.*)", (ROOT / ".ci/run").read_text())[1]
 
 
 def prepare():

@@ -111,12 +111,12 @@ def a_rolling_change_completes(site):
     status_has("healthy", "the settings of all nodes agree")
 
 
-def test_a_rolling_change_beside_the_previous_release(site, options, out):
+def test_a_rolling_change_beside_the_first_release(site, options, out):
     """Returns n2 to version 1.0.0, which reports no settings, and changes a key on all nodes."""
     old = site.hosts[2]
-    assert options.older, "name the previous release with --older"
+    assert options.older, "name version 1.0.0 with --older"
     old.run(f"sed -i /^brokerGroupAddressCheck/d {FILE}")
-    old.install(images.package(options.older, out, images.PREVIOUS_RELEASE))
+    old.install(images.package(options.older, out, images.FIRST_RELEASE))
     site.restart_by_runbook(old)
     for host in site.hosts:
         host.run(f"sed -i -e '$a fileReservedTime=100' -e /^fileReservedTime/d {FILE}")

@@ -13,7 +13,7 @@ import pytest
 
 from harness import ROOT
 from harness.hosts import Host, Rack
-from harness.images import PREVIOUS_RELEASE
+from harness.images import FIRST_RELEASE
 from harness.network import CLIENTS as STRANGER
 from harness.network import GROUP_IP, NODES
 from harness.processes import run
@@ -206,10 +206,10 @@ def test_the_interface_is_created_again(routers):
     check_move(routers, holder)
 
 
-def test_the_file_replaces_that_of_the_previous_release(booted, file):
+def test_the_file_replaces_that_of_the_first_release(booted, file):
     for router in booted:
         router.restart_with(
-            run("git", "-C", ROOT, "show", f"{PREVIOUS_RELEASE}:conf/{file}").stdout
+            run("git", "-C", ROOT, "show", f"{FIRST_RELEASE}:conf/{file}").stdout
         )
     # The changelog starts with the machine whose address is the second of its interface.
     booted[0].stop_with_other_address()
