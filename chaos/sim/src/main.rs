@@ -16,6 +16,7 @@ use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
 use quorumlog_sim::worlds::{
     catch_up, delivery, forks, groups, links, master_slave, retention, sites, witness, writes,
+    zones,
 };
 use tracing_subscriber::fmt::format::Writer;
 
@@ -101,6 +102,7 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
         World::Writes => args.run(writes::plan::Plan::new, writes::run, &trace),
         World::Retention => args.run(retention::Plan::new, retention::run, &trace),
         World::Sites => args.run(sites::Plan::new, sites::run, &trace),
+        World::Zones => args.run(zones::Plan::new, zones::run, &trace),
         World::Forks => args.run(forks::Plan::new, forks::run, &trace),
         World::Groups => args.run(groups::Plan::new, groups::run, &trace),
         World::CatchUp => args.run(catch_up::Plan::new, catch_up::run, &trace),

@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use self::report::{FLOORS, SeedResult, Totals};
 use crate::worlds::{
     catch_up, delivery, forks, groups, links, master_slave, retention, sites, witness, writes,
+    zones,
 };
 
 /// The kind of group that a run simulates.
@@ -42,6 +43,8 @@ pub enum World {
     Sites,
     /// Voters whose files have different retention limits
     Retention,
+    /// Distant nodes with narrow links, under load
+    Zones,
 }
 
 /// Settings that determine a run together with its seed.
@@ -52,7 +55,7 @@ pub struct Settings {
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
     /// for delivery, 8 for writes, 6 for forks, 30 for links, 20 for groups, 20 for witness, 10
-    /// for upgrades and members, 20 for catch-up, 6 for sites, 30 for retention]
+    /// for upgrades and members, 20 for catch-up, 6 for sites, 30 for retention, 5 for zones]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -65,6 +68,7 @@ impl Settings {
             World::MasterSlave => 40,
             World::Delivery => 30,
             World::Writes => 8,
+            World::Zones => 5,
             World::Forks | World::Sites => 6,
             World::Links | World::Retention => 30,
             World::CatchUp | World::Groups | World::Witness => 20,
@@ -98,6 +102,7 @@ impl Settings {
             World::Forks => totals.missing(forks::FLOORS, &[]),
             World::Retention => totals.missing(retention::FLOORS, &[]),
             World::Sites => totals.missing(sites::FLOORS, &[]),
+            World::Zones => totals.missing(zones::FLOORS, &[]),
             World::Groups => totals.missing(groups::FLOORS, &[]),
             World::CatchUp => totals.missing(catch_up::FLOORS, &[]),
             World::Links => totals.missing(links::FLOORS, &[]),

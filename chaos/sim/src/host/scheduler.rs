@@ -19,6 +19,7 @@ thread_local! {
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// The running process, and the time on its clock at the start of the step.
     static RUNNING: Cell<Option<(ProcessId, Instant)>> = const { Cell::new(None) };
+    static TASK_POLLS: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Identifies a process. Ids are never reused, and processes run in the order of their ids.
@@ -33,6 +34,11 @@ pub fn elapsed() -> Duration {
 /// Returns the process that is running, or `None` between steps.
 pub fn running() -> Option<ProcessId> {
     RUNNING.get().map(|(id, _)| id)
+}
+
+/// Returns the number of times that the processes of this thread have polled a spawned task.
+pub fn task_polls() -> u64 {
+    TASK_POLLS.get()
 }
 
 /// The processes of one simulation. A thread runs one simulation at a time.
@@ -154,6 +160,7 @@ fn new_runtime(seed: &[u8]) -> (Runtime, LocalSet) {
         .enable_time()
         .start_paused(true)
         .unhandled_panic(UnhandledPanic::ShutdownRuntime)
+        .on_before_task_poll(|_| TASK_POLLS.set(TASK_POLLS.get() + 1))
         .rng_seed(RngSeed::from_bytes(seed))
         .build()
         .expect("a runtime without I/O needs no resources");

@@ -12,8 +12,10 @@
 //! - The name `IP.test` resolves to `IP`, after a delay that a run can change.
 //! - A write blocks while its send buffer is full. The buffer drains at the bandwidth of the link,
 //!   as long as the peer's receive buffer has room.
+//! - Between [`Zones`], a connection that was idle starts slowly.
 
 mod flow;
+mod zones;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -32,6 +34,9 @@ use quorumlog_raft::env::{
     BoundPort, ClientListener, ClientSocket, Net, PeerListener, PeerStream, Ports, Resolver,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use self::zones::Congestion;
+pub use self::zones::Zones;
 
 /// Index of a simulated machine, such as a broker, a name server or the machine of the clients.
 pub type Machine = usize;
@@ -115,6 +120,7 @@ struct State {
     addresses: BTreeMap<IpAddr, Machine>,
     /// The state of each direction, by sender and receiver.
     links: BTreeMap<(Machine, Machine), Link>,
+    zones: Option<Zones>,
     rules: Rules,
     dns: Dns,
     buffers: Buffers,
@@ -166,6 +172,7 @@ struct Endpoint {
     /// The sizes of the data in `outgoing` and in `incoming`.
     outgoing_bytes: usize,
     incoming_bytes: usize,
+    congestion: Congestion,
     write_waker: Option<Waker>,
     is_established: bool,
     is_at_end: bool,
@@ -192,6 +199,7 @@ impl Network {
             latency_max_ms,
             addresses: BTreeMap::new(),
             links: BTreeMap::new(),
+            zones: None,
             rules: Rules::new(),
             dns: Dns::default(),
             buffers: Buffers::default(),
@@ -426,8 +434,10 @@ impl State {
     }
 
     fn send(&mut self, id: u64, segment: Segment) {
-        let latency_ms = self.latency_max_ms.min(1) + self.rng.below(self.latency_max_ms);
-        let arrives_ms = self.now_ms + latency_ms as u64;
+        let latency_ms = self.distance_ms(id).unwrap_or_else(|| {
+            (self.latency_max_ms.min(1) + self.rng.below(self.latency_max_ms)) as u64
+        });
+        let arrives_ms = self.now_ms + latency_ms;
         if let Some(endpoint) = self.endpoints.get_mut(&id) {
             endpoint.outgoing_bytes += segment.data_bytes();
             endpoint.outgoing.push_back((arrives_ms, segment));
@@ -553,6 +563,7 @@ impl Endpoint {
             incoming: VecDeque::new(),
             outgoing_bytes: 0,
             incoming_bytes: 0,
+            congestion: Congestion::INITIAL,
             write_waker: None,
             is_established: false,
             is_at_end: false,

@@ -11,6 +11,7 @@
 //! - [`witness`]: two data nodes, a witness and a remote replica, also during a rolling upgrade.
 //! - [`retention`]: voters whose files have different retention limits.
 //! - [`sites`]: a rehearsal, a site failover, and the return of the old site.
+//! - [`zones`]: distant nodes with narrow links, under load.
 
 pub mod catch_up;
 pub mod delivery;
@@ -23,3 +24,4 @@ pub mod retention;
 pub mod sites;
 pub mod witness;
 pub mod writes;
+pub mod zones;

@@ -1,10 +1,10 @@
-//! Flow control: the buffers of a socket, and the bandwidth of a link.
+//! Flow control: the buffers of a socket, the bandwidth of a link, and the paths between zones.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Buffers, Endpoint, Machine, Network, Segment, State, wake};
+use super::{Buffers, Endpoint, Machine, Network, Segment, State, Zones, wake};
 
 impl Network {
     /// Changes the buffers of all sockets. Buffered data is kept.
@@ -19,6 +19,11 @@ impl Network {
             .entry((from, to))
             .or_default()
             .bytes_per_ms = bytes_per_ms;
+    }
+
+    /// Sets or removes the zones. A bandwidth of a single link takes precedence over their rate.
+    pub fn set_zones(&self, zones: Option<Zones>) {
+        self.state().zones = zones;
     }
 
     /// Sets or removes the size above which one direction of a link drops segments, as a path MTU
@@ -39,10 +44,11 @@ impl Network {
     }
 }
 
-/// A direction of a link that has a limited bandwidth.
+/// A bottleneck: one direction of a link, or all links from one machine to the other zones.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ThinLink {
-    ends: (Machine, Machine),
+    from: Machine,
+    to: Option<Machine>,
     bytes_per_ms: usize,
 }
 
@@ -58,12 +64,18 @@ impl State {
     /// Returns the link over which an endpoint sends, if its bandwidth is limited.
     pub(super) fn thin_link(&self, id: u64) -> Option<ThinLink> {
         let endpoint = self.endpoints.get(&id)?;
-        let ends = (
-            endpoint.owner.machine,
-            *self.addresses.get(&endpoint.remote)?,
-        );
-        let bytes_per_ms = self.links.get(&ends)?.bytes_per_ms?;
-        Some(ThinLink { ends, bytes_per_ms })
+        let from = endpoint.owner.machine;
+        let to = *self.addresses.get(&endpoint.remote)?;
+        let link = self.links.get(&(from, to));
+        let (to, bytes_per_ms) = match link.and_then(|link| link.bytes_per_ms) {
+            Some(bytes_per_ms) => (Some(to), bytes_per_ms),
+            None => (None, self.zones_of(endpoint)?.bytes_per_ms),
+        };
+        Some(ThinLink {
+            from,
+            to,
+            bytes_per_ms,
+        })
     }
 
     /// Delivers the data that each link carries in `elapsed_ms`, with max-min fairness among the
@@ -73,10 +85,51 @@ impl State {
             let mut left = link.bytes_per_ms * elapsed_ms as usize;
             ids.sort_by_key(|id| self.endpoints[id].outgoing_bytes.min(self.window(*id)));
             for (served, id) in ids.iter().enumerate() {
-                left -= self.deliver_arrivals(*id, left / (ids.len() - served));
+                left -= self.deliver_congested(*id, left / (ids.len() - served));
                 self.remove_if_finished(*id);
             }
         }
+    }
+
+    /// Returns the zones if `endpoint` sends from one zone to another.
+    fn zones_of(&self, endpoint: &Endpoint) -> Option<Zones> {
+        let zones = self.zones?;
+        let to: Machine = *self.addresses.get(&endpoint.remote)?;
+        (endpoint.owner.machine.max(to) < zones.machines).then_some(zones)
+    }
+
+    /// Returns the time that the next segment of an endpoint needs to reach another zone.
+    pub(super) fn distance_ms(&mut self, id: u64) -> Option<u64> {
+        let sender = self.endpoints.get(&id)?;
+        let zones = self.zones_of(sender)?;
+        let neighbours = self.endpoints.iter().filter(|(other, endpoint)| {
+            **other != id
+                && endpoint.owner.machine == sender.owner.machine
+                && self.zones_of(endpoint).is_some()
+        });
+        let in_flight: usize = neighbours
+            .map(|(_, endpoint)| endpoint.outgoing_bytes.min(endpoint.congestion.window))
+            .sum();
+        let queued_ms = ((in_flight / zones.bytes_per_ms) as u64).saturating_sub(zones.delay_ms);
+        let jitter_ms = self.rng.below(2 * zones.jitter_ms as usize + 1) as u64;
+        Some(zones.delay_ms - zones.jitter_ms + jitter_ms + queued_ms.min(zones.queue_ms))
+    }
+
+    /// Delivers up to `bytes_max` bytes of an endpoint within its congestion window, and returns
+    /// their number.
+    fn deliver_congested(&mut self, id: u64, bytes_max: usize) -> usize {
+        let Some(zones) = self.zones_of(&self.endpoints[&id]) else {
+            return self.deliver_arrivals(id, bytes_max);
+        };
+        let mut congestion = self.endpoints[&id].congestion;
+        congestion.advance(self.now_ms, 2 * zones.delay_ms);
+        let bytes = self.deliver_arrivals(id, bytes_max.min(congestion.window - congestion.used));
+        congestion.used += bytes;
+        // A round trip begins with its first data.
+        if let Some(endpoint) = self.endpoints.get_mut(&id).filter(|_| bytes > 0) {
+            endpoint.congestion = congestion;
+        }
+        bytes
     }
 
     /// Returns the free space in the receive buffer of an endpoint's peer. A peer that has ended

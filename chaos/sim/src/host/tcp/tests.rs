@@ -168,3 +168,25 @@ fn connections_share_the_bandwidth_of_one_direction() {
         );
     }
 }
+
+#[test]
+fn a_connection_between_zones_starts_slowly_after_a_pause() {
+    let (network, mut client, mut server) = connected();
+    network.set_zones(Some(Zones {
+        machines: 2,
+        delay_ms: 25,
+        jitter_ms: 0,
+        bytes_per_ms: 100_000,
+        queue_ms: 0,
+    }));
+    let mut data = vec![0; 100_000];
+    // The first window has 14,600 bytes, so the data needs three windows.
+    for (pause_ms, expected_ms) in [(100, 125), (50, 25), (2000, 125)] {
+        within(&network, pause_ms, std::future::pending::<()>());
+        let begun_ms = network.state().now_ms;
+        client.write_all(&data).now_or_never().unwrap().unwrap();
+        let read = within(&network, 1000, server.read_exact(&mut data));
+        read.unwrap().unwrap();
+        assert_eq!(network.state().now_ms - begun_ms, expected_ms);
+    }
+}

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::host::broker::NodeHandles;
 use crate::host::scheduler::elapsed;
@@ -69,6 +70,14 @@ impl Testbed {
                 .scheduler
                 .set_paused(process.id, true);
         }
+    }
+
+    /// Sets the time of the batches of log writes that a node begins from now on.
+    pub fn set_disk_time(&self, node: usize, ms: u64) {
+        let time = Duration::from_millis(ms);
+        self.voters.nodes[self.machine(node)]
+            .disk
+            .set_pace(time, time);
     }
 
     /// Starts a client, and returns the cell that receives its output.
