@@ -316,6 +316,22 @@ registry! {
     PingOnlyWhenIdle = "ping-only-when-idle";
     /// The task of a link reads for as long as bytes are ready, and writes nothing meanwhile.
     ReaderNeverYields = "reader-never-yields";
+    /// A request that has timed out is refused for missing replicas, without any evidence.
+    TimeoutLacksReplicas = "timeout-lacks-replicas";
+    /// Heartbeats never use the spare connection.
+    HeartbeatsBehindEntries = "heartbeats-behind-entries";
+    /// Heartbeats use the spare connection although no entry reaches the replica.
+    SpareHidesStall = "spare-hides-stall";
+    /// The entries in flight to a replica do not follow the rate of its link.
+    WindowFixed = "window-fixed";
+    /// A voter that stores no entries counts for the majority of a new write.
+    StalledVoterCounts = "stalled-voter-counts";
+    /// A voter that is far behind counts for the majority of a new write.
+    RefillingVoterCounts = "refilling-voter-counts";
+    /// The writes of the leader's own clients do not follow the rate of the log.
+    LocalRateUnknown = "local-rate-unknown";
+    /// A leader bisects its whole log to find the end of a replica's log.
+    ConflictBisected = "conflict-bisected";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

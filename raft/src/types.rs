@@ -272,6 +272,18 @@ pub enum Refusal {
         /// The applicable lease duration in milliseconds.
         lease_ms: u64,
     },
+    /// A majority needs a voter that responds, but stores no entries.
+    #[error(
+        "too few replicas store new entries, although they respond. Check the disks of the \
+         followers, and whether their links carry large packets"
+    )]
+    ReplicasStalled,
+    /// A majority needs a voter that is far behind.
+    #[error(
+        "a majority needs a replica that is far behind. Start the nodes that are down, or wait \
+         until that replica has caught up"
+    )]
+    ReplicasBehind,
     /// The leader has not applied the entries of earlier terms yet, or is transferring leadership.
     #[error("the new leader is not ready yet")]
     NotReady,

@@ -29,7 +29,8 @@ pub enum Refusal {
         /// The explanation for the client. Many of these texts must match RocketMQ's.
         message: String,
     },
-    /// No majority, or fewer replicas than the acknowledgement policy requires, is available.
+    /// No majority, or fewer replicas than the acknowledgement policy requires, is available. A
+    /// timeout alone does not show that: see `cluster::diagnosis`.
     #[error("{0}")]
     NoQuorum(String),
     /// This node is not the leader. A retry at another node, or later, can succeed.
@@ -64,7 +65,8 @@ pub enum Refusal {
         /// The largest permitted size of a write, in bytes.
         limit: u64,
     },
-    /// A queue or another bounded resource is full. A later retry can succeed.
+    /// A queue or another bounded resource is full, or the request has timed out in a group that
+    /// works. A later retry can succeed.
     #[error("{0}")]
     Busy(String),
     /// A read cannot be served at the moment. A later retry can succeed.
@@ -266,9 +268,10 @@ impl From<LogRefusal> for Refusal {
             LogRefusal::ReplicasFull => Refusal::ReplicasFull,
             LogRefusal::WitnessFull => Refusal::WitnessFull,
             LogRefusal::TooLarge { bytes, limit } => Refusal::TooLarge { bytes, limit },
-            other @ (LogRefusal::NoLease { .. } | LogRefusal::Stopping) => {
-                Refusal::NoQuorum(other.to_string())
-            }
+            other @ (LogRefusal::NoLease { .. }
+            | LogRefusal::ReplicasStalled
+            | LogRefusal::ReplicasBehind
+            | LogRefusal::Stopping) => Refusal::NoQuorum(other.to_string()),
         }
     }
 }

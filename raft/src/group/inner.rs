@@ -16,6 +16,7 @@ use super::gate::admission::{self, GateInput, LastOpen};
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::{Budget, ProposeError};
 use super::gate::quorum::Quorum;
+use super::gate::storing::{self, Voter};
 use super::leadership::connectivity::Connectivity;
 use super::leadership::transfer::Transfers;
 use super::maintenance::install::Install;
@@ -113,7 +114,7 @@ impl Inner {
     }
 
     /// Checks whether this node may propose a write of the given kind now: it must be a ready
-    /// leader with a lease, and enough disks must have space.
+    /// leader with a lease, enough disks must have space, and a majority must store entries.
     pub fn gate(&self, write_kind: WriteKind) -> Result<(), Refusal> {
         let mut input = self.gate_input();
         if sabotage::on(Sabotage::WriteWithoutLease) {
@@ -130,8 +131,14 @@ impl Inner {
         {
             return Err(Refusal::NotReady);
         }
-        self.disk_space
-            .check(&self.view.borrow().voters, write_kind)
+        let view = self.view.borrow();
+        self.disk_space.check(&view.voters, write_kind)?;
+        let links = self.links.all();
+        storing::check(view.voters.iter().map(|voter| match links.get(voter) {
+            Some(link) => Voter::of(link, &self.log, view.term, input.lease),
+            None if *voter == self.config.node => Voter::Stores,
+            None => Voter::Silent,
+        }))
     }
 
     /// Implements [`super::Group::begin_epoch`].

@@ -2,7 +2,8 @@
 //!
 //! Each pair of nodes has one persistent TCP connection per direction: the requesting node dials,
 //! and responses return on the same connection. Frames are checksummed, responses are matched to
-//! requests by id, and every wait has a timeout.
+//! requests by id, and every wait has a timeout. A spare connection beside it carries only the
+//! heartbeats that would otherwise wait behind entries.
 //!
 //! - `wire`: frames, payload encoding, the handshake, and the prioritized frame writer.
 //! - `client`: outgoing links, pipelined replication, and openraft's network traits.
@@ -16,11 +17,12 @@ mod roll_call;
 mod server;
 mod wire;
 
+pub(crate) use self::client::activity::Activity;
 pub(crate) use self::client::catch_up::CatchUp;
 pub(crate) use self::client::conn::RequestError;
 pub(crate) use self::client::lease_grant::LeaseGrant;
 pub use self::client::link::CALLS_PER_LINK;
-pub(crate) use self::client::link::{Activity, Link};
+pub(crate) use self::client::link::Link;
 pub(crate) use self::client::links::Links;
 pub(crate) use self::client::network::Network;
 pub use self::fencing_call::OldMember;

@@ -37,6 +37,8 @@ pub(super) fn admit_write(
         }
         // A short lapse of the lease often means only a busy machine.
         LogRefusal::NoLease { since_ms, .. } => u128::from(since_ms) >= write_hold.as_millis(),
+        // The voter that is missing from the majority may be silent for only a moment.
+        LogRefusal::ReplicasStalled | LogRefusal::ReplicasBehind => false,
         LogRefusal::DiskFull { .. }
         | LogRefusal::ReplicasFull
         | LogRefusal::WitnessFull
@@ -127,7 +129,15 @@ pub(super) fn next_read_step(
         {
             return ReadStep::Wait;
         }
-        LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull | LogRefusal::WitnessFull => {
+        // Only a pop gets these refusals. A peer could not name their cause.
+        LogRefusal::ReplicasStalled | LogRefusal::ReplicasBehind if !is_hopeless => {
+            return ReadStep::Wait;
+        }
+        LogRefusal::ReplicasStalled
+        | LogRefusal::ReplicasBehind
+        | LogRefusal::DiskFull { .. }
+        | LogRefusal::ReplicasFull
+        | LogRefusal::WitnessFull => {
             return ReadStep::Refuse;
         }
         _ => {}

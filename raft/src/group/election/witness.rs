@@ -138,6 +138,7 @@ mod tests {
                 stream: 1,
                 answered: answered.map(at),
                 oldest_sent: oldest_sent.map(at),
+                ..Activity::default()
             };
             let voters = [voter, Activity::default()];
             let found = is_stalled(&voters, at(10), Duration::from_secs(2), at(now));

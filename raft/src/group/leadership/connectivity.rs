@@ -215,6 +215,19 @@ impl Connectivity {
         self.links.get(peer)?.connected_at()
     }
 
+    /// Returns the time in which the network carries a request to a majority of the voters and
+    /// back, without queues and disks. It is zero while this node reaches no majority.
+    pub fn majority_round_trip(&self) -> Duration {
+        let voters = self.view.borrow().voters.clone();
+        let round_trip = |voter: &NodeId| match self.links.get(*voter) {
+            Some(link) => link.round_trip(),
+            None => (*voter == self.config.node).then_some(Duration::ZERO),
+        };
+        let mut times: Vec<Duration> = voters.iter().filter_map(round_trip).collect();
+        times.sort_unstable();
+        times.get(voters.len() / 2).copied().unwrap_or_default()
+    }
+
     /// Returns the peers that have a connection to this node.
     pub fn callers(&self) -> BTreeSet<NodeId> {
         self.peers_where(Link::is_calling)

@@ -1,35 +1,45 @@
 //! The leader's pipelined stream of AppendEntries requests to one replica (Raft thesis section
 //! 10.2.2).
 //!
-//! The requests in flight are bounded in number and in bytes, and responses arrive in order. A
-//! stream that makes no progress fails, because openraft has no timeout for it.
+//! The requests in flight are bounded in number and by a [`Window`], and responses arrive in order.
+//! A stream that makes no progress fails, because openraft has no timeout for it.
 //!
 //! openraft sends an empty request for each new commit index. The stream delays such a request
 //! briefly. Under load the next entries carry the commit index instead, which halves the number of
 //! requests.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::stream::Peekable;
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::errors::RPCError;
 use tokio::sync::mpsc::OwnedPermit;
 use tokio::time::Instant;
 
+use super::activity::Recipient;
 use super::conn::{Answer, Conn, RequestError, accepted, unreachable};
+use super::lease_grant::LeaseGrant;
 use super::link::Link;
+use super::window::{SAMPLE_BYTES_MIN, Window};
 use crate::env::DEAD_AFTER;
 use crate::peer::wire::codec;
 use crate::peer::wire::frame::{Frame, Kind, OutFrame};
 use crate::peer::wire::writer::{APPEND_FRAMES, Outgoing};
 use crate::sabotage::{self, Sabotage};
-use crate::storage::entry::{AppendEntriesRequest, LogEntry, StreamAppendResult, TypeConfig};
+use crate::storage::entry::{
+    AppendEntriesRequest, LogEntry, RaftLogId, StreamAppendResult, TypeConfig,
+};
 use crate::types::Position;
 
-/// Maximum total size in bytes of the append requests in flight to one replica.
-const WINDOW_BYTES: usize = 16 << 20;
+/// The window lets entries queue in the network for one part in this many of the replica's lease.
+const QUEUE_FRACTION: u32 = 3;
+/// At most one more request follows a request that has had no response for this long. A replica
+/// with a stuck disk still reads frames, so each further request would look like progress.
+const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 /// Time that a stream waits for a connection before it reports the replica as unreachable.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 /// Maximum delay of an empty request that only carries a new commit index.
@@ -41,30 +51,40 @@ type AnswerResult = Result<StreamAppendResult, RPCError<TypeConfig>>;
 struct Sent {
     answer: Answer,
     bytes: usize,
+    /// The bytes that were in flight with this request, including its own.
+    bytes_ahead: usize,
     /// The term in which this node sent the request as leader.
     term: u64,
     at: Instant,
     /// End position of the request's last entry; 0 if it has no entries.
     end: Position,
-    /// Index of the request's last entry, if it has entries.
-    last: Option<u64>,
+    /// The request's last entry, if it has entries.
+    last: Option<RaftLogId>,
 }
 
-/// A delayed empty request. It is sent at `until`, unless a request with entries replaces it.
+/// A request that is sent at `until`: the rest of a request that was too large for the window, or
+/// an empty request. A request with entries replaces an empty one.
 struct Held {
     request: AppendEntriesRequest,
     until: Instant,
 }
 
-struct AppendStream<S> {
+impl Held {
+    fn has_entries(&self) -> bool {
+        !self.request.entries.is_empty()
+    }
+}
+
+struct AppendStream<S: Stream> {
     link: Arc<Link>,
     conn: Arc<Conn>,
     id: u64,
-    input: S,
+    input: Peekable<S>,
     input_ended: bool,
     held: Option<Held>,
-    window: VecDeque<Sent>,
-    window_bytes: usize,
+    window: Window,
+    in_flight: VecDeque<Sent>,
+    bytes_in_flight: usize,
     /// Time of the last response, or the last time at which no request was in flight.
     progress: Instant,
 }
@@ -75,7 +95,7 @@ pub(crate) fn open<S>(link: Arc<Link>, input: S) -> impl Stream<Item = AnswerRes
 where
     S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
 {
-    enum State<S> {
+    enum State<S: Stream> {
         Closed(Arc<Link>, S),
         Open(AppendStream<S>),
         Done,
@@ -124,29 +144,32 @@ where
             link,
             conn,
             id,
-            input,
+            input: input.peekable(),
             input_ended: false,
             held: None,
-            window: VecDeque::new(),
-            window_bytes: 0,
+            window: Window::INITIAL,
+            in_flight: VecDeque::new(),
+            bytes_in_flight: 0,
             progress: Instant::now(),
         })
     }
 
     async fn next(&mut self) -> Option<AnswerResult> {
         loop {
-            if self.window.is_empty() && self.input_ended && self.held.is_none() {
+            if self.in_flight.is_empty() && self.input_ended && self.held.is_none() {
                 return None;
             }
-            let room = self.window.len() < APPEND_FRAMES && self.window_bytes < WINDOW_BYTES;
+            let room = self.has_room();
             let holds = self.held.is_some();
+            let has_rest = self.held.as_ref().is_some_and(Held::has_entries);
+            let takes = room && !has_rest && !self.input_ended;
             let stalled_at = self.progress + DEAD_AFTER;
             tokio::select! {
                 biased;
-                answer = front(&mut self.window), if !self.window.is_empty() => {
+                answer = front(&mut self.in_flight), if !self.in_flight.is_empty() => {
                     return Some(self.answered(answer));
                 }
-                request = take(&self.conn, &mut self.input), if room && !self.input_ended => {
+                request = take(&self.conn, &mut self.input), if takes => {
                     match request {
                         Some((permit, Some(request))) => {
                             if let Some(answer) = self.taken(permit, request) {
@@ -161,14 +184,14 @@ where
                     let (Some(permit), Some(held)) = (permit, self.held.take()) else {
                         return Some(Err(unreachable("the connection ended")));
                     };
-                    if let Err(error) = self.send(permit, &held.request) {
+                    if let Err(error) = self.send(permit, held.request) {
                         return Some(Err(error));
                     }
                 }
-                () = self.conn.lost(), if self.window.is_empty() => {
+                () = self.conn.lost(), if self.in_flight.is_empty() => {
                     return Some(Err(unreachable("the connection ended")));
                 }
-                _ = tokio::time::sleep_until(stalled_at), if !self.window.is_empty() => {
+                _ = tokio::time::sleep_until(stalled_at), if !self.in_flight.is_empty() => {
                     let quiet = self.conn.progress.since_bulk_written();
                     if quiet >= DEAD_AFTER {
                         let ms = DEAD_AFTER.as_millis();
@@ -179,6 +202,18 @@ where
                 }
             }
         }
+    }
+
+    fn is_last_request(&mut self) -> bool {
+        matches!(Pin::new(&mut self.input).peek().now_or_never(), Some(None))
+    }
+
+    fn has_room(&self) -> bool {
+        self.in_flight.front().is_none_or(|oldest| {
+            self.in_flight.len() < APPEND_FRAMES
+                && self.bytes_in_flight < self.window.bytes()
+                && oldest.at.elapsed() < OVERDUE_AFTER
+        })
     }
 
     /// Sends a request that has entries, or delays an empty one. Returns a result if one must be
@@ -199,110 +234,161 @@ where
         }
         // This request supersedes the delayed one: its commit index is at least as new.
         self.held = None;
-        if let Err(error) = self.send(permit, &request) {
+        if let Err(error) = self.send(permit, request) {
             return Some(Err(error));
         }
         // An entry counts as replicated only after the replica has acknowledged it.
-        if sabotage::on(Sabotage::AckOnSend) {
-            return Some(self.acknowledge_unanswered(&request));
-        }
-        None
+        sabotage::on(Sabotage::AckOnSend).then(|| self.acknowledge_unanswered())
     }
 
-    /// Fault injection: reports `request` as stored by the replica without waiting for its answer.
-    fn acknowledge_unanswered(&mut self, request: &AppendEntriesRequest) -> AnswerResult {
-        self.window.clear();
-        let last = request.entries.last().map(|entry| entry.id);
-        Ok(Ok(last.or(request.prev_log_id)))
+    /// Fault injection: reports the last request as stored without waiting for its answer.
+    fn acknowledge_unanswered(&mut self) -> AnswerResult {
+        let last = self.in_flight.drain(..).next_back();
+        self.bytes_in_flight = 0;
+        Ok(Ok(last.and_then(|sent| sent.last)))
     }
 
+    /// Sends as much of `request` as suits the window, and holds the rest.
     fn send(
         &mut self,
         permit: OwnedPermit<Outgoing>,
-        request: &AppendEntriesRequest,
+        mut request: AppendEntriesRequest,
     ) -> Result<(), RPCError<TypeConfig>> {
         // The writer would skip the frame, and the stream would wait for its timeout.
         if self.conn.progress.stream.load(Ordering::Acquire) > self.id {
             return Err(unreachable("a later stream has replaced this stream"));
         }
+        let now = Instant::now();
+        // With two requests in the window, the link does not idle while the replica stores one.
+        let rest = split_off(&mut request, self.window.bytes() / 2);
+        // openraft ends a probe at its first response, and would send the rest again.
+        let rest = rest.filter(|_| !self.is_last_request());
+        self.held = rest.map(|request| Held {
+            request,
+            until: now,
+        });
         let answer = self.conn.register().map_err(unreachable)?;
-        let (head, body) = codec::encode_append(request, self.id);
+        let (head, body) = codec::encode_append(&request, self.id);
         let frame =
             OutFrame::new(Kind::StreamAppend, answer.id, &head, &body).map_err(unreachable)?;
         let sent = Sent {
             answer,
             bytes: frame.bytes,
+            bytes_ahead: self.bytes_in_flight + frame.bytes,
             term: request.vote.leader_id.term,
-            at: Instant::now(),
+            at: now,
             end: request.entries.last().map_or(0, LogEntry::end),
-            last: request.entries.last().map(|entry| entry.id.index()),
+            last: request.entries.last().map(|entry| entry.id),
         };
         permit.send(Outgoing {
             frame,
             ticket: None,
             stream: self.id,
         });
-        if self.window.is_empty() {
+        if self.in_flight.is_empty() {
             self.progress = sent.at;
         }
-        self.window_bytes += sent.bytes;
-        self.window.push_back(sent);
-        self.publish_window();
+        self.bytes_in_flight += sent.bytes;
+        self.in_flight.push_back(sent);
+        self.publish();
         Ok(())
     }
 
     fn answered(&mut self, answer: Result<Frame, RequestError>) -> AnswerResult {
-        let sent = self.window.pop_front();
-        self.window_bytes -= sent.as_ref().map_or(0, |sent| sent.bytes);
+        let sent = self
+            .in_flight
+            .pop_front()
+            .expect("a response has a request");
+        self.bytes_in_flight -= sent.bytes;
         self.progress = Instant::now();
         let frame = answer.map_err(unreachable)?;
         if frame.kind == Kind::Failed
-            && let Some((term, Some(last))) = sent.as_ref().map(|sent| (sent.term, sent.last))
+            && let Some(last) = sent.last
         {
-            self.link.rejected(term, last);
+            self.link.rejected(sent.term, last.index());
         }
         let frame = accepted(frame).map_err(unreachable)?;
         let answer = codec::decode_append_answer(&frame.payload).map_err(unreachable)?;
-        if let Some(sent) = sent {
-            self.link.answered(sent.term, sent.at, sent.end, &answer);
-            self.publish_window();
-            if sent.last.is_some() {
-                self.link.activity.lock().answered = Some(self.progress);
-            }
+        let grant = LeaseGrant {
+            term: sent.term,
+            sent: sent.at,
+            lease: self.conn.lease,
+        };
+        self.link.answered(grant, sent.end, &answer);
+        self.publish();
+        if sent.last.is_some() {
+            self.measure(&sent);
         }
         Ok(answer)
     }
-}
 
-impl<S> AppendStream<S> {
-    /// Publishes the time of the oldest request in flight, unless a later stream has begun.
-    fn publish_window(&self) {
+    /// Records the response to a request with entries, and adapts the window to its time.
+    fn measure(&mut self, sent: &Sent) {
+        let now = self.progress;
         let mut activity = self.link.activity.lock();
-        if activity.stream == self.id {
-            activity.oldest_sent = self.window.front().map(|oldest| oldest.at);
+        activity.answered = Some(now);
+        if sent.bytes_ahead >= SAMPLE_BYTES_MIN {
+            activity.rate = Some(sent.bytes_ahead as f64 / (now - sent.at).as_secs_f64());
+            let took = activity.network_time(sent.at..now);
+            let target = self.conn.round_trip() + self.conn.lease / QUEUE_FRACTION;
+            self.window = self.window.after(sent.bytes_ahead, took, target);
         }
     }
 }
 
-impl<S> Drop for AppendStream<S> {
-    fn drop(&mut self) {
-        self.window.clear();
-        self.publish_window();
+impl<S: Stream> AppendStream<S> {
+    /// Publishes the requests in flight, unless a later stream has begun.
+    fn publish(&self) {
+        let mut activity = self.link.activity.lock();
+        if activity.stream != self.id {
+            return;
+        }
+        activity.oldest_sent = self.in_flight.front().map(|oldest| oldest.at);
+        if let Some(sent) = self.in_flight.iter().find(|sent| sent.last.is_some()) {
+            let recipient = Recipient {
+                term: sent.term,
+                incarnation: self.conn.incarnation,
+            };
+            activity.await_response(recipient, self.progress);
+        }
     }
 }
 
+impl<S: Stream> Drop for AppendStream<S> {
+    fn drop(&mut self) {
+        self.in_flight.clear();
+        self.publish();
+    }
+}
+
+/// Leaves the entries of up to `bytes_max` bytes in `request`, but at least one. Returns a request
+/// with the other entries, if there are any.
+fn split_off(request: &mut AppendEntriesRequest, bytes_max: usize) -> Option<AppendEntriesRequest> {
+    let end = request.entries.first()?.position + bytes_max as u64;
+    let fitting = request.entries.partition_point(|entry| entry.end() <= end);
+    let entries = request.entries.split_off(fitting.max(1));
+    (!entries.is_empty()).then(|| AppendEntriesRequest {
+        vote: request.vote,
+        prev_log_id: request.entries.last().map(|entry| entry.id),
+        entries,
+        leader_commit: request.leader_commit,
+    })
+}
+
 /// Waits for the response to the oldest request in flight.
-async fn front(window: &mut VecDeque<Sent>) -> Result<Frame, RequestError> {
-    match window.front_mut() {
+async fn front(in_flight: &mut VecDeque<Sent>) -> Result<Frame, RequestError> {
+    match in_flight.front_mut() {
         Some(sent) => sent.answer.receive().await,
         None => std::future::pending().await,
     }
 }
 
-/// Waits until the delayed request is due, then reserves a slot in the append lane. The request is
+/// Waits until the held request is due, then reserves a slot in the append lane. The request is
 /// due immediately if the input has ended.
 async fn due(conn: &Conn, held: &Option<Held>, input_ended: bool) -> Option<OwnedPermit<Outgoing>> {
-    if let Some(held) = held.as_ref().filter(|_| !input_ended) {
+    // A timer would round the time up to the next millisecond.
+    let is_early = |held: &&Held| !input_ended && Instant::now() < held.until;
+    if let Some(held) = held.as_ref().filter(is_early) {
         tokio::time::sleep_until(held.until).await;
     }
     conn.reserve_append().await

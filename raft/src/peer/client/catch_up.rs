@@ -24,8 +24,8 @@ use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::AppendEntriesRequest;
 use crate::types::{AppliedMark, EntryId, NodeId, Position, is_remote};
 
-/// Size of one snapshot chunk in bytes. Heartbeats queue behind a chunk. The first chunk must
-/// contain the whole applied mark, because a witness reads no other chunk.
+/// Size of one snapshot chunk in bytes. Other requests queue behind a chunk. The first chunk
+/// must contain the whole applied mark, because a witness reads no other chunk.
 const PART_BYTES: usize = 128 << 10;
 /// Time within which a replica is expected to restart after receiving a snapshot.
 const RESTART_WAIT: Duration = Duration::from_secs(10);
@@ -135,10 +135,10 @@ impl CatchUp {
         left.filter(|_| estimated.elapsed() < DEAD_AFTER)
     }
 
-    /// Delays the `requests` for `node`, so that its lag shrinks no faster than its [`Pace`].
+    /// Delays the `requests` on `link`, so that the lag shrinks no faster than its [`Pace`].
     pub(crate) fn limited<S>(
         self: Arc<CatchUp>,
-        node: NodeId,
+        link: Arc<Link>,
         requests: S,
     ) -> impl Stream<Item = S::Item> + Send + Unpin
     where
@@ -146,46 +146,48 @@ impl CatchUp {
     {
         let limit = RateLimit::new(self.bytes_per_second, Instant::now());
         Box::pin(stream::unfold(
-            (self, requests, limit, None::<Pace>),
-            move |(this, mut requests, mut limit, mut pace)| async move {
+            (self, link, requests, limit, None::<Pace>),
+            |(this, link, mut requests, mut limit, mut pace)| async move {
                 let request = requests.next().await?;
                 if let Some(last) = request.entries.last() {
-                    while !this.may_send(node, last.end(), &mut limit, &mut pace) {
+                    while !this.may_send(&link, last.end(), &mut limit, &mut pace) {
                         sleep(Duration::from_millis(5)).await;
                     }
                 }
-                Some((request, (this, requests, limit, pace)))
+                Some((request, (this, link, requests, limit, pace)))
             },
         ))
     }
 
-    /// Returns whether the log up to `end` may be sent to `node` now. `pace` exists while that
+    /// Returns whether the log up to `end` may be sent on `link` now. `pace` exists while the
     /// replica is far behind.
     fn may_send(
         &self,
-        node: NodeId,
+        link: &Link,
         end: Position,
         limit: &mut RateLimit,
         pace: &mut Option<Pace>,
     ) -> bool {
         let ends = self.log.ends();
         let committed = self.log.committed();
-        let now = Sample {
-            at: Instant::now(),
-            lag: ends.position.saturating_sub(end),
-            appended: ends.appended.map(|id| id.index),
-            committed: committed.map(|id| id.index),
-        };
-        if now.lag >= NEAR_BYTES {
+        let (at, lag) = (Instant::now(), ends.position.saturating_sub(end));
+        if lag >= NEAR_BYTES {
+            let now = Sample {
+                at,
+                lag,
+                appended: ends.appended.map(|id| id.index),
+                committed: committed.map(|id| id.index),
+                queueing: link.queueing(),
+            };
             let pace = pace.get_or_insert_with(|| Pace::new(self.bytes_per_second, now));
             pace.observe(now);
             limit.bytes_per_second = pace.rate();
-            let left = pace.time_left(now.lag);
-            self.estimates.lock().insert(node, (left, now.at));
+            let left = pace.time_left(lag);
+            self.estimates.lock().insert(link.target, (left, at));
         } else if pace.take().is_some() {
-            self.estimates.lock().remove(&node);
+            self.estimates.lock().remove(&link.target);
         }
-        limit.allows(now.lag, committed, now.at)
+        limit.allows(lag, committed, at)
     }
 }
 

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::time::Instant;
 
 use crate::env::PeerStream;
 use crate::history::History;
@@ -60,6 +61,8 @@ pub(crate) struct Conn {
     pub lease: Duration,
     /// Random id of the peer's process, as reported in the handshake.
     pub incarnation: u64,
+    /// The shortest time in which a control request has had its response, in microseconds.
+    round_trip_us: AtomicU64,
 }
 
 /// A pending response. Dropping it unregisters the request.
@@ -105,6 +108,7 @@ impl Conn {
             progress: progress.clone(),
             lease: welcome.lease,
             incarnation: welcome.incarnation,
+            round_trip_us: AtomicU64::new(u64::MAX),
         });
         reader.set_bounds(MAX_FRAME_BYTES, HARD_IDLE_TIMEOUT);
         let work = async move {
@@ -142,6 +146,14 @@ impl Conn {
         self.waiting.lock().ended.is_some()
     }
 
+    /// Returns the latency of the path without any queue, or zero until it is known.
+    pub(crate) fn round_trip(&self) -> Duration {
+        match self.round_trip_us.load(Ordering::Relaxed) {
+            u64::MAX => Duration::ZERO,
+            us => Duration::from_micros(us),
+        }
+    }
+
     /// Waits until the connection has ended.
     pub(crate) async fn lost(&self) {
         self.lanes.appends.closed().await;
@@ -158,12 +170,16 @@ impl Conn {
         let mut answer = self.register()?;
         let frame = OutFrame::new(kind, answer.id, head, &[])
             .map_err(|error| RequestError::NotSent(error.to_string()))?;
+        let sent = Instant::now();
         self.lanes.control.try_send(frame.into()).map_err(|_| {
             RequestError::NotSent(
                 "the connection's queue of control messages is full or closed".into(),
             )
         })?;
-        accepted(answer.receive().await?)
+        let frame = answer.receive().await?;
+        let took_us = sent.elapsed().as_micros() as u64;
+        self.round_trip_us.fetch_min(took_us, Ordering::Relaxed);
+        accepted(frame)
     }
 
     /// Queues an application call in the call lane. `place` is the call's share of the calls that

@@ -1,4 +1,13 @@
 //! A persistent link to one peer. It connects, performs the handshake, and reconnects with backoff.
+//!
+//! One large entry can occupy the connection for longer than a lease. While the link is connected,
+//! it therefore keeps a *spare* connection to the same process. A heartbeat without a prompt
+//! response is repeated on the spare connection, and the first response counts. Dean and Barroso
+//! call this a hedged request ("The Tail at Scale").
+//!
+//! The spare connection must not hide a path that drops only large packets, or a leader that cannot
+//! replicate would stay forever. The heartbeats of a stalled replica therefore wait behind its
+//! entries. If they do not arrive either, Raft's pre-vote decides whether the leader stays.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +19,7 @@ use tokio::sync::{Mutex, Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::activity::{Activity, Heartbeat, Recipient};
 use super::conn::{Conn, RequestError};
 use super::lease_grant::{LatestGrant, LeaseGrant};
 use super::matched::Matched;
@@ -17,7 +27,7 @@ use crate::env::Net;
 use crate::log::Wanted;
 use crate::peer::roll_call::watch_exit;
 use crate::peer::wire::codec;
-use crate::peer::wire::frame::Kind;
+use crate::peer::wire::frame::{Frame, Kind};
 use crate::peer::wire::handshake::{self, HandshakeError, Identity};
 use crate::peer::wire::peer_status::{PeerStatus, Report};
 use crate::peer::wire::writer::Ticket;
@@ -35,6 +45,11 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 const LAST_BACKOFF: Duration = Duration::from_millis(500);
 /// After a connection that lasted this long, the link reconnects without backoff.
 const GOOD_AFTER: Duration = Duration::from_secs(1);
+/// The pause before the spare connection is opened again. A peer accepts four connections, and
+/// closes a dead one after 5 s. With a shorter pause, it could close the main connection instead.
+const SPARE_BACKOFF: Duration = Duration::from_secs(2);
+/// The time without a response after which a heartbeat is repeated on the spare connection.
+const HEDGE_AFTER: Duration = Duration::from_millis(10);
 /// Maximum number of calls in flight to one peer. Further calls wait.
 pub const CALLS_PER_LINK: usize = 1024;
 /// How long a call to a peer waits for a connection to that peer.
@@ -64,17 +79,8 @@ struct Signals {
     may_run: AtomicBool,
     /// Ends the dialer's backoff.
     has_called: Notify,
-}
-
-/// The activity of the replication to a peer.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Activity {
-    /// The id of the latest stream.
-    pub stream: u64,
-    /// The time of the last match or conflict of a request with entries.
-    pub answered: Option<Instant>,
-    /// The time at which that stream sent its oldest request in flight.
-    pub oldest_sent: Option<Instant>,
+    /// The latest spare connection. It may have ended, or lead to another process.
+    spare: parking_lot::Mutex<Option<Arc<Conn>>>,
 }
 
 /// The link from this node to another.
@@ -163,6 +169,21 @@ impl Link {
         self.current().map(|conn| conn.progress.since_received())
     }
 
+    /// Returns the latency of the current connection without any queue, if there is one.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.current().map(|conn| conn.round_trip())
+    }
+
+    /// Returns the time for which the latest heartbeat has waited in the queues of the path. Half
+    /// a round trip does not count, because a long path varies that much without a standing queue.
+    pub(crate) fn queueing(&self) -> Duration {
+        let heartbeat = self.activity.lock().heartbeat;
+        let times = heartbeat.zip(self.round_trip());
+        times.map_or(Duration::ZERO, |(beat, least)| {
+            beat.took.saturating_sub(least * 3 / 2)
+        })
+    }
+
     /// Returns whether this node's connection to the peer has recently carried a response.
     pub(crate) fn responds(&self) -> bool {
         self.current()
@@ -232,6 +253,54 @@ impl Link {
         Ok(conn.ask(kind, head).await?.payload.into())
     }
 
+    /// Sends an AppendEntries request without entries as the leader of `term`. Returns the first
+    /// response, with the lease of the process that sent it. The caller must apply a timeout.
+    pub(crate) async fn heartbeat(
+        &self,
+        term: u64,
+        head: &[u8],
+    ) -> Result<(Frame, Duration), RequestError> {
+        let down = || RequestError::NotSent(self.down().to_string());
+        let main = self.current().ok_or_else(down)?;
+        let sent = Instant::now();
+        let hedged = async {
+            tokio::time::sleep(HEDGE_AFTER).await;
+            self.spare(&main, term)?.ask(Kind::Append, head).await.ok()
+        };
+        let (frame, has_followed_entries) = tokio::select! {
+            biased;
+            frame = main.ask(Kind::Append, head) => (frame?, true),
+            Some(frame) = hedged => (frame, false),
+        };
+        self.activity.lock().heartbeat = Some(Heartbeat {
+            sent,
+            took: sent.elapsed(),
+            has_followed_entries,
+        });
+        Ok((frame, main.lease))
+    }
+
+    /// Returns the connection on which a heartbeat of `term` may bypass the connection `main`.
+    fn spare(&self, main: &Conn, term: u64) -> Option<Arc<Conn>> {
+        let is_stalled = self.is_stalled(term) && !sabotage::on(Sabotage::SpareHidesStall);
+        if is_stalled || sabotage::on(Sabotage::HeartbeatsBehindEntries) {
+            return None;
+        }
+        // The response of another process, such as a copy of the peer, is no grant of this voter.
+        let spare = self.signals.spare.lock().clone();
+        spare.filter(|spare| spare.incarnation == main.incarnation)
+    }
+
+    /// Returns whether the connected process stores none of the entries that this node sends as the
+    /// leader of `term`. See [`Activity::is_stalled`].
+    pub(crate) fn is_stalled(&self, term: u64) -> bool {
+        let incarnation = self.conn.borrow().as_ref().map(|conn| conn.incarnation);
+        incarnation.is_some_and(|incarnation| {
+            let recipient = Recipient { term, incarnation };
+            self.activity.lock().is_stalled(recipient, Instant::now())
+        })
+    }
+
     /// Requests the peer's status. Returns `None` on any failure or after the timeout `bound`.
     pub(crate) async fn peer_status(&self, bound: Duration) -> Option<PeerStatus> {
         let answer = tokio::time::timeout(bound, self.ask(Kind::Status, &[])).await;
@@ -292,25 +361,17 @@ impl Link {
 
     /// Updates the match index and the lease grant from an AppendEntries response.
     ///
-    /// This node sent the request at `sent`, as the leader of `term`. `end` is the end position of
-    /// its last entry, or 0 if it had none.
-    pub(crate) fn answered(
-        &self,
-        term: u64,
-        sent: Instant,
-        end: Position,
-        answer: &StreamAppendResult,
-    ) {
-        self.matched.send_if_modified(|matched| {
-            let before = std::mem::replace(matched, matched.after(term, end, answer));
+    /// `grant` describes the request and the process that has responded. `end` is the end position
+    /// of the request's last entry, or 0 if it had none.
+    pub(crate) fn answered(&self, grant: LeaseGrant, end: Position, answer: &StreamAppendResult) {
+        let has_moved = self.matched.send_if_modified(|matched| {
+            let before = std::mem::replace(matched, matched.after(grant.term, end, answer));
             before != *matched
         });
-        // The lease duration is unknown after a disconnect. Ignoring the grant is safe.
-        let lease = self.conn.borrow().as_ref().map(|conn| conn.lease);
-        if let Some(lease) = lease {
-            let grant = LeaseGrant { term, sent, lease };
-            self.latest_grant.record(grant, answer);
+        if has_moved || end > 0 {
+            self.activity.lock().unanswered = None;
         }
+        self.latest_grant.record(grant, answer);
     }
 
     /// Records that the peer rejected entries up to `index` from this node, the leader of `term`.
@@ -422,7 +483,7 @@ impl Dialer {
             let address = self.address.borrow().clone();
             let own = self.net.resolve(&self.us.address);
             let _ = join(own, self.net.resolve(&address)).await;
-            let mut attempt = std::pin::pin!(self.connect(&address));
+            let mut attempt = std::pin::pin!(connect(&self.us, self.target, &*self.net, &address));
             let connected = match tokio::time::timeout(REFUSED_WITHIN, &mut attempt).await {
                 Ok(connected) => connected,
                 Err(_) => {
@@ -449,7 +510,10 @@ impl Dialer {
                     let since = Instant::now();
                     self.change.send_replace(since);
                     self.conn.send_replace(Some(conn));
+                    let spare = self.keep_spare(address.clone());
                     let reason = work.await;
+                    // The peer notices a lost leader only when its last connection closes.
+                    drop(spare);
                     self.change.send_replace(Instant::now());
                     self.conn.send_replace(None);
                     // Reconnect immediately after a stable connection, but back off after a
@@ -472,6 +536,26 @@ impl Dialer {
         }
     }
 
+    /// Keeps a spare connection to `address` until the result is dropped. The link also works
+    /// without one.
+    fn keep_spare(&self, address: String) -> JoinSet<()> {
+        let (us, target) = (self.us.clone(), self.target);
+        let (net, signals) = (self.net.clone(), self.signals.clone());
+        JoinSet::from_iter([async move {
+            loop {
+                let reason = match connect(&us, target, &*net, &address).await {
+                    Ok((conn, work)) => {
+                        *signals.spare.lock() = Some(conn);
+                        work.await
+                    }
+                    Err(error) => error.to_string(),
+                };
+                tracing::debug!(node = %NodeName(target), %reason, "no spare connection");
+                tokio::time::sleep(SPARE_BACKOFF).await;
+            }
+        }])
+    }
+
     /// Watches for the exit of the peer's process until the result is dropped.
     fn watch_exit(&self) -> JoinSet<()> {
         let (net, signals) = (self.net.clone(), self.signals.clone());
@@ -491,35 +575,38 @@ impl Dialer {
         }
         failure
     }
+}
 
-    async fn connect(
-        &self,
-        address: &str,
-    ) -> Result<(Arc<Conn>, impl Future<Output = String> + Send + use<>), HandshakeError> {
-        let connect = self.net.connect_from(&self.us.address, address);
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
-            .await
-            .map_err(|_| HandshakeError::Slow)?
-            .map_err(crate::peer::wire::frame::FrameError::Io)?;
-        let (reader, mut writer) = tokio::io::split(stream);
-        let mut reader = handshake::reader(reader);
-        let (name, hello) = (self.us.group.clone(), self.us.hello(self.target));
-        let welcome = handshake::greet(&mut reader, &mut writer, &hello).await;
-        if let Err(HandshakeError::Mismatch(theirs)) = &welcome {
-            self.us.compare(theirs)?;
-        }
-        let (welcome, history) = (welcome?, self.us.history.clone());
-        history.receive(self.target, &welcome.history)?;
-        let (conn, work) = Conn::start(reader, writer, welcome, history.clone());
-        Ok((conn, async move {
-            tokio::select! {
-                biased;
-                forked = history.forked(hello.to) => forked.to_string(),
-                reason = work => reason,
-                () = name.changed_from(&hello.group) => "this node joined a recovered group".into(),
-            }
-        }))
+/// Opens a connection. The returned future drives it, and resolves to the reason why it ended.
+async fn connect(
+    us: &Identity,
+    target: NodeId,
+    net: &dyn Net,
+    address: &str,
+) -> Result<(Arc<Conn>, impl Future<Output = String> + Send + use<>), HandshakeError> {
+    let connect = net.connect_from(&us.address, address);
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
+        .await
+        .map_err(|_| HandshakeError::Slow)?
+        .map_err(crate::peer::wire::frame::FrameError::Io)?;
+    let (reader, mut writer) = tokio::io::split(stream);
+    let mut reader = handshake::reader(reader);
+    let (name, hello) = (us.group.clone(), us.hello(target));
+    let welcome = handshake::greet(&mut reader, &mut writer, &hello).await;
+    if let Err(HandshakeError::Mismatch(theirs)) = &welcome {
+        us.compare(theirs)?;
     }
+    let (welcome, history) = (welcome?, us.history.clone());
+    history.receive(target, &welcome.history)?;
+    let (conn, work) = Conn::start(reader, writer, welcome, history.clone());
+    Ok((conn, async move {
+        tokio::select! {
+            biased;
+            forked = history.forked(hello.to) => forked.to_string(),
+            reason = work => reason,
+            () = name.changed_from(&hello.group) => "this node joined a recovered group".into(),
+        }
+    }))
 }
 
 /// Returns the next reconnect delay: 20 ms, doubling up to 500 ms.

@@ -1,6 +1,7 @@
 //! Outgoing peer connections: reconnecting links, pipelined replication, and the leader's record of
 //! each replica's lease grant and match index.
 
+pub(crate) mod activity;
 pub(crate) mod append_stream;
 pub(crate) mod catch_up;
 pub(crate) mod conn;
@@ -10,3 +11,4 @@ pub(crate) mod links;
 pub(crate) mod matched;
 pub(crate) mod network;
 mod pace;
+mod window;

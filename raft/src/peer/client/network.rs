@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::base::BoxFuture as RaftFuture;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{AppendError, SnapshotResponse, StreamAppendError};
+use openraft::raft::{AppendError, ConflictHint, SnapshotResponse, StreamAppendError};
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
 use openraft::vote::{RaftLeaderId, RaftVote as _};
@@ -16,7 +16,8 @@ use tokio::time::Instant;
 
 use super::append_stream;
 use super::catch_up::{CatchUp, until_purged};
-use super::conn::unreachable;
+use super::conn::{RequestError, unreachable};
+use super::lease_grant::LeaseGrant;
 use super::link::Link;
 use super::links::Links;
 use crate::env::DEAD_AFTER;
@@ -54,7 +55,7 @@ pub(crate) type MayCampaign = Arc<dyn Fn(&VoteRequest) -> Result<(), BoxError> +
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Replication,
-    /// Single requests on the control lane, which do not queue behind entries.
+    /// Single requests, which do not wait behind entries. See [`Link::heartbeat`].
     Heartbeat,
 }
 
@@ -114,19 +115,28 @@ impl Client {
         (self.may_campaign)(request).map_err(unreachable)
     }
 
-    /// Sends one control request and decodes its response, within the timeout `bound`.
+    /// Waits for the response to `request`, within the timeout `bound`.
+    async fn within<T>(
+        &self,
+        bound: Duration,
+        request: impl Future<Output = Result<T, RequestError>>,
+    ) -> RpcResult<T> {
+        let name = NodeName(self.target);
+        tokio::time::timeout(bound, request)
+            .await
+            .map_err(|_| unreachable(format!("node {name}: no response within {bound:?}")))?
+            .map_err(unreachable)
+    }
+
+    /// Sends one control request and decodes its response.
     async fn ask<T>(
         &self,
         kind: Kind,
         head: Vec<u8>,
-        bound: Duration,
         decode: fn(&[u8]) -> Result<T, CodecError>,
     ) -> RpcResult<T> {
-        let (link, name) = (self.link()?, NodeName(self.target));
-        let answer = tokio::time::timeout(bound, link.ask(kind, &head))
-            .await
-            .map_err(|_| unreachable(format!("node {name}: no response within {bound:?}")))?
-            .map_err(unreachable)?;
+        let link = self.link()?;
+        let answer = self.within(self.timeout, link.ask(kind, &head)).await?;
         decode(&answer).map_err(unreachable)
     }
 
@@ -136,24 +146,39 @@ impl Client {
         bound: Duration,
     ) -> RpcResult<AppendResult> {
         let head = codec::encode_single_append(request);
+        let (link, term) = (self.link()?, request.vote.leader_id.term);
         let sent = Instant::now();
-        let answer = self
-            .ask(Kind::Append, head, bound, codec::decode_append_answer)
-            .await?;
-        let term = request.vote.leader_id.term;
-        self.link()?.answered(term, sent, 0, &answer);
+        let (frame, lease) = self.within(bound, link.heartbeat(term, &head)).await?;
+        let answer = codec::decode_append_answer(&frame.payload).map_err(unreachable)?;
+        link.answered(LeaseGrant { term, sent, lease }, 0, &answer);
         Ok(end_repeated_term(term, self.checked(answer)).map_err(Into::into))
     }
 
     /// Checks a response in a replication stream. Aborts the stream of a replica that is delaying a
     /// purge, so that openraft purges the entries it retained.
-    fn streamed(&self, answer: StreamAppendResult) -> RpcResult<AppendResult> {
+    async fn streamed(&self, answer: StreamAppendResult) -> RpcResult<AppendResult> {
         match &answer {
             Ok(Some(matched)) if !self.catch_up.serves(self.target, matched.index()) => Err(
                 unreachable("the replica is too slow: the entries that it needs are being deleted"),
             ),
+            Err(StreamAppendError::Conflict(log_id)) => Ok(Err(AppendError::Conflict {
+                log_id: *log_id,
+                hint: self.hint(log_id.index()).await,
+            })),
             _ => Ok(self.checked(answer).map_err(Into::into)),
         }
+    }
+
+    /// Asks a replica that lacks the entry at `conflict` for the end of its log.
+    ///
+    /// A response of format level 1 has no room for this hint. Without it, openraft bisects the
+    /// whole log, and each step takes a round trip and a batch of entries. openraft verifies the
+    /// hint with its next request, so a wrong hint costs only time.
+    async fn hint(&self, conflict: u64) -> Option<ConflictHint<TypeConfig>> {
+        let status = self.link().ok()?.peer_status(self.timeout).await?;
+        let is_plausible = status.last.is_none_or(|last| last.index < conflict);
+        (is_plausible && !sabotage::on(Sabotage::ConflictBisected))
+            .then(|| ConflictHint::new(status.last.into_iter().map(raft_log_id).collect()))
     }
 
     /// Probes whether the peer has the snapshot's last entry, and sends the snapshot if it does
@@ -250,10 +275,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 let log = self.catch_up.log.clone();
                 let input = until_purged(input, move || log.purged().map(|id| id.index));
                 let client: &'s Client = self;
-                let input = self.catch_up.clone().limited(self.target, input);
+                let input = self.catch_up.clone().limited(link.clone(), input);
                 let answers = append_stream::open(link, input);
-                let answers: BoxStream<'s, _> =
-                    Box::pin(answers.map(|answer| client.streamed(answer?)));
+                let check =
+                    move |answer: RpcResult<_>| async move { client.streamed(answer?).await };
+                let answers: BoxStream<'s, _> = Box::pin(answers.then(check));
                 return Ok(answers);
             }
             let client: &'s Client = self;
@@ -272,7 +298,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn vote(&mut self, request: VoteRequest, _option: RPCOption) -> RpcResult<VoteResponse> {
         self.check_campaign(&request)?;
         let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
-        self.ask(Kind::Vote, head, self.timeout, decode).await
+        self.ask(Kind::Vote, head, decode).await
     }
 
     async fn pre_vote(
@@ -282,7 +308,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> RpcResult<VoteResponse> {
         self.check_campaign(&request)?;
         let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
-        self.ask(Kind::PreVote, head, self.timeout, decode).await
+        self.ask(Kind::PreVote, head, decode).await
     }
 
     async fn full_snapshot(
@@ -311,7 +337,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             codec::encode_transfer(&request),
             codec::decode_transfer_answer,
         );
-        self.ask(Kind::Transfer, head, self.timeout, decode).await
+        self.ask(Kind::Transfer, head, decode).await
     }
 }
 

@@ -10,10 +10,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The initial rate. Slow commits lower the rate no further, because they can have other causes,
-/// such as distant voters.
+/// The initial rate. Slow commits alone lower the rate no further, because they can have other
+/// causes, such as distant voters.
 pub(super) const RATE_INITIAL: u64 = 32 << 20;
 const RATE_MIN: u64 = 8 << 20;
+/// If commits are slow and the network has a queue, the rate falls to this part of the highest
+/// gain. The result is at least [`NARROW_RATE_MIN`], and need not exceed [`RATE_MIN`].
+const NARROW_SHARE: f64 = 0.25;
+const NARROW_RATE_MIN: u64 = 1 << 20;
+/// The network has a queue if heartbeats wait for longer than this during a quarter of a period.
+const QUEUEING_MAX: Duration = Duration::from_millis(5);
 /// The time between two changes of the rate.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The factors by which the rate changes before the first congestion, afterwards, and at each
@@ -37,6 +43,8 @@ pub(super) struct Sample {
     /// The indexes of the leader's last entry, and of its last committed entry.
     pub appended: Option<u64>,
     pub committed: Option<u64>,
+    /// The time for which the latest heartbeat to the replica has waited in the network.
+    pub queueing: Duration,
 }
 
 /// The rate of one catch-up.
@@ -53,6 +61,9 @@ pub(super) struct Pace {
     step_max: u64,
     /// The time in this period for which the timed entries were overdue.
     overdue: Duration,
+    /// The time in this period for which the network had a queue.
+    queued: Duration,
+    gain_max: f64,
     periods: u32,
     mean_gain: f64,
 }
@@ -68,6 +79,8 @@ impl Pace {
             previous: now,
             step_max: 0,
             overdue: Duration::ZERO,
+            queued: Duration::ZERO,
+            gain_max: 0.0,
             periods: 0,
             mean_gain: 0.0,
         }
@@ -91,6 +104,9 @@ impl Pace {
             let since = self.previous.at.max(self.timed.at + COMMIT_TIME_MAX);
             self.overdue += now.at.saturating_duration_since(since);
         }
+        if now.queueing > QUEUEING_MAX {
+            self.queued += now.at - self.previous.at;
+        }
         self.step_max = self.step_max.max(self.previous.lag.saturating_sub(now.lag));
         self.previous = now;
         let elapsed = now.at - self.begun.at;
@@ -99,7 +115,8 @@ impl Pace {
         }
         let gain = (self.begun.lag as f64 - now.lag as f64) / elapsed.as_secs_f64();
         let error = self.step_max as f64 / elapsed.as_secs_f64();
-        self.adjust(gain + error, self.overdue > elapsed / 2);
+        self.gain_max = self.gain_max.max(gain);
+        self.adjust(gain + error, elapsed);
         // The first period fills the buffers of the path, and overstates the gain.
         if self.periods > 0 {
             self.mean_gain += (gain - self.mean_gain) / f64::from(self.periods);
@@ -108,12 +125,17 @@ impl Pace {
         self.begun = now;
         self.step_max = 0;
         self.overdue = Duration::ZERO;
+        self.queued = Duration::ZERO;
     }
 
-    fn adjust(&mut self, gain: f64, has_slow_commits: bool) {
+    fn adjust(&mut self, gain: f64, period: Duration) {
+        let has_slow_commits = self.overdue > period / 2;
         let decreased = self.rate * DECREASE;
         let increased = self.rate * self.increase;
-        let rate = if gain < self.rate * REACHED_MIN {
+        let rate = if has_slow_commits && self.queued > period / 4 {
+            let share = self.gain_max * NARROW_SHARE;
+            decreased.max(share.clamp(NARROW_RATE_MIN as f64, RATE_MIN as f64))
+        } else if gain < self.rate * REACHED_MIN {
             decreased.max(RATE_MIN as f64)
         } else if has_slow_commits {
             decreased.max(increased.min(RATE_INITIAL as f64))
@@ -142,6 +164,7 @@ mod tests {
             lag: LAG,
             appended: None,
             committed: None,
+            queueing: Duration::ZERO,
         };
         let mut pace = Pace::new(rate_max << 20, now);
         for tick in 0..SECONDS * TICKS_PER_SECOND {
@@ -173,6 +196,32 @@ mod tests {
                 (900..1100).contains(&seconds),
                 "{seconds} s at {spare} MiB/s"
             );
+        }
+    }
+
+    /// The link of `capacity` MiB/s has a queue while the catch-up uses over two thirds of it.
+    #[test]
+    fn a_catch_up_leaves_room_on_a_link_that_delays_commits() {
+        for capacity in [6, 12, 36] {
+            let (_, mut now) = run(0, 1024, 1);
+            let mut pace = Pace::new(1 << 30, now);
+            let (ticks, mut slow_ticks) = (SECONDS * TICKS_PER_SECOND, 0);
+            for _ in 0..ticks {
+                let rate = (pace.rate() as u64).min(capacity << 20);
+                let has_queue = rate > (capacity << 20) * 2 / 3;
+                slow_ticks += u64::from(has_queue);
+                now.at += Duration::from_millis(1000 / TICKS_PER_SECOND);
+                now.lag -= rate / TICKS_PER_SECOND;
+                now.appended = now.appended.map(|index| index + 1);
+                now.committed = now
+                    .appended
+                    .map(|index| index - if has_queue { 10 } else { 1 });
+                now.queueing = Duration::from_millis(if has_queue { 50 } else { 0 });
+                pace.observe(now);
+            }
+            assert!(slow_ticks < ticks / 10, "{slow_ticks} at {capacity} MiB/s");
+            let gain = (LAG - now.lag) / SECONDS;
+            assert!(gain > (capacity << 20) / 3, "{gain} at {capacity} MiB/s");
         }
     }
 

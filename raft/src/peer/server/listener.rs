@@ -24,7 +24,7 @@ use crate::types::{NodeId, NodeName};
 /// Maximum number of concurrent handshakes. A further connection closes the oldest one of the
 /// address that has most, so a flood from a stranger does not affect a real peer.
 const IN_HANDSHAKE: usize = 64;
-/// Maximum number of connections per peer. A peer uses one; the others are dead connections that
+/// Maximum number of connections per peer. A peer uses two; the others are dead connections that
 /// have not been detected yet.
 const PER_NODE: usize = 4;
 /// Delay after a failed accept, for example when file descriptors have run out.

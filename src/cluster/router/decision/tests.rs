@@ -49,6 +49,7 @@ fn step(placement: Placement, words: &str) -> ReadStep {
         "electing" => (LogRefusal::NotLeader { leader: None }, Leadership::Electing),
         "no-lease" => (no_lease(5000), Leadership::Known(1)),
         "stopping" => (LogRefusal::Stopping, Leadership::Known(2)),
+        "stalled" => (LogRefusal::ReplicasStalled, Leadership::Known(1)),
         "full" => (LogRefusal::ReplicasFull, Leadership::Known(1)),
         first => {
             let leadership = match first {
@@ -123,6 +124,8 @@ fn a_read_is_served_forwarded_or_refused_as_its_placement_requires() {
         (FreshRead, "electing forwarded", ReturnToPeer),
         (FreshRead, "no-lease forwarded", Wait),
         (FreshRead, "no-lease forwarded late", ReturnToPeer),
+        (FreshRead, "stalled", Wait),
+        (FreshRead, "stalled forwarded late", Refuse),
         (FreshRead, "stopping", Refuse),
         // A node without a majority may still reach the leader.
         (FreshRead, "no-quorum", Forward(2)),

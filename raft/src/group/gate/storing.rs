@@ -1,0 +1,100 @@
+//! Decides whether a majority can store a new entry in time.
+//!
+//! The lease shows only that a majority responds. A voter with a stuck disk, or in a long refill,
+//! responds to every heartbeat. A write that needs such a voter would time out with an unknown
+//! result, so the leader refuses it instead. Replication continues, and the leader keeps its role.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::log::Log;
+use crate::peer::Link;
+use crate::sabotage::{self, Sabotage};
+use crate::types::Refusal;
+
+/// A voter that lacks committed entries counts if it can reach the end of the log in this time.
+const REACHES_WITHIN: Duration = Duration::from_secs(1);
+/// A voter that lags by at most this many bytes counts at any rate.
+const NEAR_BYTES: u64 = 1 << 20;
+
+/// The ability of one voter to store a new entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Voter {
+    Stores,
+    /// The voter has not responded for a lease.
+    Silent,
+    /// The voter responds, but has stored none of the entries that wait for it.
+    Stalled,
+    /// The voter responds, but needs too long for the committed entries that it lacks.
+    Behind,
+}
+
+impl Voter {
+    /// Evaluates the peer of `link`, for this node as the leader of `term`.
+    pub fn of(link: &Link, log: &Log, term: u64, lease: Duration) -> Voter {
+        let now = Instant::now();
+        let grant = link.lease_grant(term);
+        if grant.is_none_or(|grant| now >= grant.sent + lease) {
+            return Voter::Silent;
+        }
+        if link.is_stalled(term) && !sabotage::on(Sabotage::StalledVoterCounts) {
+            return Voter::Stalled;
+        }
+        let matched = link.matched(term).unwrap_or_default();
+        let lag = log.end_position().saturating_sub(matched.end);
+        // Uncommitted entries make every voter lag. That is load, and no shortage of replicas.
+        let is_behind = lag > NEAR_BYTES
+            && log.committed().is_some_and(|id| matched.index < id.index)
+            && lag as f64 > link.activity.lock().rate.unwrap_or(0.0) * REACHES_WITHIN.as_secs_f64();
+        if is_behind && !sabotage::on(Sabotage::RefillingVoterCounts) {
+            Voter::Behind
+        } else {
+            Voter::Stores
+        }
+    }
+}
+
+/// Checks that a majority of the `voters` can store a new entry. If only silent voters are missing,
+/// the lease decides.
+pub(crate) fn check(voters: impl ExactSizeIterator<Item = Voter>) -> Result<(), Refusal> {
+    let mut missing = voters.len() / 2 + 1;
+    let mut verdict = Ok(());
+    for voter in voters {
+        match voter {
+            Voter::Stores if missing == 1 => return Ok(()),
+            Voter::Stores => missing -= 1,
+            Voter::Silent => {}
+            Voter::Stalled => verdict = Err(Refusal::ReplicasStalled),
+            Voter::Behind => verdict = verdict.and(Err(Refusal::ReplicasBehind)),
+        }
+    }
+    verdict
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Voter::*;
+    use super::*;
+
+    #[test]
+    fn a_write_is_refused_if_its_majority_needs_a_voter_that_cannot_store_it() {
+        let table: &[(&[Voter], _)] = &[
+            (&[Stores], Ok(())),
+            (&[Stalled, Stores, Stores], Ok(())),
+            (&[Stores, Behind, Stores], Ok(())),
+            (&[Stores, Silent, Silent], Ok(())),
+            (&[Stores, Silent, Behind], Err(Refusal::ReplicasBehind)),
+            (&[Stores, Stalled, Silent], Err(Refusal::ReplicasStalled)),
+            (&[Stores, Stalled, Behind], Err(Refusal::ReplicasStalled)),
+            (&[Behind, Stalled, Stores, Stores, Stores], Ok(())),
+            (
+                &[Stores, Stores, Silent, Silent, Behind],
+                Err(Refusal::ReplicasBehind),
+            ),
+        ];
+        for (voters, expected) in table {
+            assert_eq!(check(voters.iter().copied()), *expected, "{voters:?}");
+        }
+    }
+}
