@@ -12,6 +12,7 @@ pub(crate) mod acks;
 pub(crate) mod availability;
 pub(crate) mod clock;
 pub(crate) mod consistency;
+mod diagnosis;
 pub(crate) mod endpoint;
 mod forwarding;
 pub(crate) mod names;
@@ -43,6 +44,7 @@ use self::clock::Clock;
 use self::consistency::barrier::Barrier;
 pub(crate) use self::consistency::verdict::Freshness;
 use self::consistency::verdict::{Facts, Reason, Verdict};
+use self::diagnosis::{Evidence, diagnose};
 use self::endpoint::authorizer::Authorizer;
 use self::forwarding::Forwarding;
 use self::names::NodeNames;
@@ -186,6 +188,10 @@ impl Cluster {
         let now_ms = Box::new(move || time.log_time_ms());
         let limits = Arc::new(Limits::new(&config.limits.values()));
         let stages = Arc::new(WriteStages::new(group.reader().timeline().clone()));
+        let observed = group.clone();
+        let stream = Stream::new(group.incarnation(), move |refusal, arrived| {
+            diagnose(refusal, &Evidence::collect(&observed, arrived))
+        });
         let cluster = Cluster {
             proposer: Proposer::new(group.clone(), now_ms, policy, stages.clone(), tasks),
             stages,
@@ -194,7 +200,7 @@ impl Cluster {
             downtime: Arc::new(Downtime::new(group.env().clock.clone())),
             names,
             clock,
-            stream: Arc::new(Stream::new(group.incarnation())),
+            stream: Arc::new(stream),
             write_hold: config.write_hold,
             forwarding: Arc::new(Forwarding::new(group.clone(), limits.clone())),
             limits,
@@ -267,6 +273,12 @@ impl Cluster {
         self.acks.check().map_err(|(refusal, _)| refusal)
     }
 
+    /// Names the cause for which a request that has `arrived` at this node has timed out. See
+    /// [`diagnose`].
+    pub(crate) fn diagnose(&self, refusal: Refusal, arrived: Instant) -> Refusal {
+        diagnose(refusal, &Evidence::collect(&self.group, arrived))
+    }
+
     /// Returns this node's knowledge of the leader.
     pub(crate) fn leadership(&self) -> Leadership {
         let is_certain = || {
@@ -332,9 +344,9 @@ impl Cluster {
             !is_own && (request.wire_bytes > SMALL_WRITE_BYTES || !self.stream.flows_locally());
         let permit = request.is_counted.then(|| self.forwarding.admit(&request));
         let has_client = !is_own || request.caller.address != Caller::NODE.address;
-        let held_until = has_client.then(|| request.arrived + self.write_hold);
+        let hold = has_client.then_some(self.write_hold);
         let write = match permit.transpose() {
-            Ok(permit) => OpenWrite::new(request, responder, held_until, permit),
+            Ok(permit) => OpenWrite::new(request, responder, hold, permit),
             Err(refusal) => return responder.respond(Err(refusal)),
         };
         self.stream.push(write);
@@ -403,8 +415,10 @@ impl Cluster {
             let is_applied = self.group.wait_applied(applied, left).await;
             is_applied.then_some(()).ok_or_else(behind)
         };
+        let begun = Instant::now();
+        let late = || Refusal::Busy("the read timed out while it waited for a commit".into());
         let result = timeout_at(deadline, self.reads.barrier.pass(write)).await;
-        result.map_err(|_| Refusal::NoQuorum("no majority answered in time".into()))?
+        result.map_err(|_| self.diagnose(late(), begun))?
     }
 
     /// Sends a request to all reachable peers, and returns the responses that arrive within 500 ms.

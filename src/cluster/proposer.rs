@@ -327,9 +327,9 @@ impl Proposer {
     /// Queues a write, and calls `done` exactly once with the result. Returns false if the write
     /// was refused immediately. `lifetime` lasts from the write's arrival to its deadline.
     ///
-    /// If a deadline passes before its batch is proposed, the whole batch is refused. If it passes
-    /// afterwards, the outcome of that write is unknown. `done` runs on the calling thread or on a
-    /// runtime task, and must not block.
+    /// If a deadline passes before its batch is proposed, the whole batch is refused as busy. If it
+    /// passes afterwards, the outcome of that write is unknown. `done` runs on the calling thread or
+    /// on a runtime task, and must not block.
     pub(crate) fn submit(
         &self,
         write: Write,
@@ -379,7 +379,7 @@ impl Proposer {
         let deadline = lifetime.end;
         if deadline <= Instant::now() {
             let why = "the request timed out before the write was proposed";
-            done(kept, Err(Refusal::NoQuorum(why.to_string())));
+            done(kept, Err(Refusal::Busy(why.to_string())));
             return false;
         }
         let mut queue = self.shared.queue.lock();
@@ -560,7 +560,7 @@ fn refuse_late(shared: &Shared) {
 
 fn refuse_as_late(writes: Vec<Queued>) {
     let why = "the write timed out while it was queued behind uncommitted entries";
-    fail(writes, &Refusal::NoQuorum(why.to_string()));
+    fail(writes, &Refusal::Busy(why.to_string()));
 }
 
 fn fail(writes: Vec<Queued>, error: &Refusal) {
@@ -594,7 +594,7 @@ async fn complete_entry(
             break result;
         }
         let now = Instant::now();
-        let why = "no majority confirmed the write in time";
+        let why = "the write was not committed in time";
         let late = writes
             .iter_mut()
             .filter_map(|write| write.take_if(|write| write.deadline <= now));

@@ -84,9 +84,9 @@ quorumlog_raft::tagged!(CopyResult {
 pub(super) struct OpenWrite {
     request: Arc<Request>,
     responder: Box<dyn Responder>,
-    /// The time until which the write waits for a leader, unless it is in doubt. Without a limit,
-    /// it waits until its deadline, even through a lasting stall.
-    held_until: Option<Instant>,
+    /// The time for which the write waits for a leader, unless it is in doubt. Without a limit, it
+    /// waits until its deadline, even through a lasting stall.
+    hold: Option<Duration>,
     /// The write's share of the write queue.
     _permit: Option<Permit>,
     /// The number of copies without a result.
@@ -98,8 +98,12 @@ pub(super) struct OpenWrite {
 /// The writes that have ended, with their outcomes. Responders run after the lock is released.
 type Ended = Vec<(OpenWrite, Outcome)>;
 
+/// Names the cause of a refusal for load. The second argument is the arrival of the write.
+type Diagnose = Box<dyn Fn(Refusal, Instant) -> Refusal + Send + Sync>;
+
 pub(super) struct Stream {
     state: TimedMutex<State>,
+    diagnose: Diagnose,
     /// Wakes the sender.
     pub changed: Notify,
     /// Whether the last attempt to open a pass has succeeded.
@@ -118,8 +122,8 @@ struct State {
     window: VecDeque<Slot>,
     window_max: usize,
     lanes: WriteLanes<OpenWrite>,
-    /// The time of the leader's latest decision about a write, while other writes waited for room.
-    last_decision: Option<Instant>,
+    /// The time at which the stream last received an outcome from apply.
+    flowed: Option<Instant>,
     /// Whether an open write may need the clock to end.
     has_stuck_writes: bool,
 }
@@ -161,13 +165,13 @@ impl OpenWrite {
     pub fn new(
         request: Request,
         responder: Box<dyn Responder>,
-        held_until: Option<Instant>,
+        hold: Option<Duration>,
         permit: Option<Permit>,
     ) -> OpenWrite {
         OpenWrite {
             request: Arc::new(request),
             responder,
-            held_until,
+            hold,
             _permit: permit,
             in_flight: 0,
             failure: None,
@@ -201,22 +205,36 @@ impl OpenWrite {
     ///
     /// Every copy in flight gets a result by the deadline. An unknown outcome waits for the
     /// deadline, or a late copy could take effect behind the client's next write.
-    fn expiry(&self, now: Instant, stall: Option<&Stall>) -> Option<Refusal> {
-        let ends_hold = |stall: &&Stall| match self.held_until {
-            Some(until) => stall.is_lasting || now >= until,
+    ///
+    /// Until `flowed`, the write has waited only for earlier writes. If that time counted, the
+    /// shortest stall would refuse the whole backlog of a busy node.
+    fn expiry(
+        &self,
+        now: Instant,
+        stall: Option<&Stall>,
+        flowed: Option<Instant>,
+    ) -> Option<Refusal> {
+        let held_since = flowed.into_iter().fold(self.request.arrived, Instant::max);
+        let ends_hold = |stall: &&Stall| match self.hold {
+            Some(hold) => stall.is_lasting || now >= held_since + hold,
             None => now >= self.deadline(),
         };
         if let Some(stall) = stall.filter(ends_hold).filter(|_| !self.is_in_doubt()) {
             return Some(stall.refusal.clone());
         }
         (self.in_flight == 0 && now >= self.request.deadline).then(|| {
-            let late = || Refusal::NoQuorum("the write timed out before it was proposed".into());
+            let late = || Refusal::Busy("the write timed out before it was proposed".into());
             self.failure.as_deref().cloned().unwrap_or_else(late)
         })
     }
 
     /// Records the result of a copy, and returns the outcome if the write ends.
-    fn record(&mut self, result: CopyResult, now: impl FnOnce() -> Instant) -> Option<Outcome> {
+    fn record(
+        &mut self,
+        result: CopyResult,
+        now: Instant,
+        flowed: Option<Instant>,
+    ) -> Option<Outcome> {
         assert!(self.in_flight > 0, "a result without a copy: {result:?}");
         self.in_flight -= 1;
         let mut stall = None;
@@ -232,7 +250,7 @@ impl OpenWrite {
         if let Some(stall) = &stall {
             self.failure = Some(Box::new(stall.refusal.clone()));
         }
-        self.expiry(now(), stall.as_ref()).map(Err)
+        self.expiry(now, stall.as_ref(), flowed).map(Err)
     }
 
     /// Counts a new copy, and returns its request.
@@ -294,10 +312,7 @@ impl State {
                 return Turn::Waits(write);
             }
             if !has_room || self.path.is_too_slow_for(&demand, left, now) {
-                let commits = self
-                    .last_decision
-                    .is_some_and(|at| now < at + 2 * TRANSIT_TIME);
-                ended.push((write, Err(lack_of_room(fits_window, has_room || commits))));
+                ended.push((write, Err(lack_of_room(fits_window))));
                 return Turn::Left(Usage::default());
             }
             Arc::make_mut(&mut write.request).id = Some(WriteId {
@@ -342,8 +357,11 @@ impl State {
 }
 
 impl Stream {
-    /// Creates an empty stream. `session` must be random.
-    pub fn new(session: u64) -> Stream {
+    /// Creates an empty stream. `session` must be random. `diagnose` runs without the lock.
+    pub fn new(
+        session: u64,
+        diagnose: impl Fn(Refusal, Instant) -> Refusal + Send + Sync + 'static,
+    ) -> Stream {
         let state = State {
             pass: PassId { session, number: 0 },
             lowest: 1,
@@ -352,6 +370,7 @@ impl Stream {
         };
         Stream {
             state: TimedMutex::new(state),
+            diagnose: Box::new(diagnose),
             changed: Notify::new(),
             has_pass: AtomicBool::new(false),
         }
@@ -444,7 +463,7 @@ impl Stream {
             self.changed.notify_one();
         }
         drop(guard);
-        respond(ended);
+        self.give_up(ended);
         true
     }
 
@@ -460,20 +479,19 @@ impl Stream {
         // Another copy may have ended the write.
         let Some(slot) = slot else { return };
         let Some(write) = &mut slot.write else { return };
-        if matches!(result, CopyResult::Applied(_) | CopyResult::NotProposed(_))
-            && !state.lanes.is_empty()
-        {
-            state.last_decision = Some(Instant::now());
+        let now = Instant::now();
+        if matches!(result, CopyResult::Applied(_)) {
+            state.flowed = Some(now);
         }
         state.path.last_send.take_if(|_| write.is_send());
         let needs_copy = matches!(result, CopyResult::Returned(_) | CopyResult::Lost(_));
         // The copy must be sent again before its successors, which takes a new pass. A result from
         // an earlier pass would end the pass that is already repeating the copy.
-        let ends_pass = needs_copy && pass == state.pass && !write.is_expiring(Instant::now());
+        let ends_pass = needs_copy && pass == state.pass && !write.is_expiring(now);
         if !ends_pass {
-            state.path.measure(slot.bytes_ahead, slot.numbered);
+            state.path.measure(slot.bytes_ahead, slot.numbered, now);
         }
-        let ended = write.record(result, Instant::now);
+        let ended = write.record(result, now, state.flowed);
         let ended = ended.and_then(|outcome| Some((slot.end(&mut state.lanes)?, outcome)));
         state.cursor = state.cursor.filter(|_| !ends_pass);
         state.has_stuck_writes |= ended.is_none();
@@ -483,7 +501,7 @@ impl Stream {
         }
         drop(guard);
         if let Some((write, outcome)) = ended {
-            write.respond(outcome);
+            self.respond(write, outcome);
         }
     }
 
@@ -493,7 +511,7 @@ impl Stream {
         let mut ended = Ended::new();
         let state = &mut *guard;
         state.lanes.retain(|write| {
-            let Some(refusal) = write.expiry(now, stall) else {
+            let Some(refusal) = write.expiry(now, stall, state.flowed) else {
                 return Some(write);
             };
             ended.push((write, Err(refusal)));
@@ -502,7 +520,7 @@ impl Stream {
         state.has_stuck_writes = false;
         for slot in &mut state.window {
             let Some(write) = &slot.write else { continue };
-            match write.expiry(now, stall) {
+            match write.expiry(now, stall, state.flowed) {
                 Some(refusal) => ended.extend(
                     slot.end(&mut state.lanes)
                         .map(|write| (write, Err(refusal))),
@@ -512,7 +530,7 @@ impl Stream {
         }
         state.advance();
         drop(guard);
-        respond(ended);
+        self.give_up(ended);
     }
 
     /// Continues in a new session, because the replicated state no longer has the old one. Returns
@@ -531,31 +549,35 @@ impl Stream {
         }
         in_doubt
     }
-}
 
-/// Returns the refusal of a write that has not been sent. `commits` states whether the log
-/// advances.
-fn lack_of_room(fits_window: bool, commits: bool) -> Refusal {
-    match (fits_window, commits) {
-        (false, _) => {
-            Refusal::Busy("the write queue is full: an earlier write has no outcome yet".into())
+    /// Responds to writes that have ended without a result from the leader.
+    fn give_up(&self, ended: Ended) {
+        for (write, outcome) in ended {
+            let is_refused = outcome.as_ref().is_err_and(Refusal::is_definite);
+            assert!(
+                !(is_refused && write.is_in_doubt()),
+                "in doubt: {outcome:?}"
+            );
+            self.respond(write, outcome);
         }
-        (true, true) => {
-            Refusal::Busy("the write queue is full: the write cannot reach the log in time".into())
-        }
-        (true, false) => Refusal::NoQuorum("the write timed out behind uncommitted writes".into()),
     }
-}
 
-fn respond(ended: Ended) {
-    for (write, outcome) in ended {
-        let is_refused = outcome.as_ref().is_err_and(Refusal::is_definite);
-        assert!(
-            !(is_refused && write.is_in_doubt()),
-            "in doubt: {outcome:?}"
-        );
+    fn respond(&self, write: OpenWrite, outcome: Outcome) {
+        let outcome = match outcome {
+            Err(busy @ Refusal::Busy(_)) => Err((self.diagnose)(busy, write.request.arrived)),
+            outcome => outcome,
+        };
         write.respond(outcome);
     }
+}
+
+/// Returns the refusal of a write that has not been sent.
+fn lack_of_room(fits_window: bool) -> Refusal {
+    let why = match fits_window {
+        true => "the write cannot reach the log in time",
+        false => "an earlier write has no outcome yet",
+    };
+    Refusal::Busy(format!("the write queue is full: {why}"))
 }
 
 #[cfg(test)]

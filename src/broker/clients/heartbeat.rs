@@ -180,7 +180,7 @@ fn unlock_all(
     async move {
         if let Some((_permit, written)) = write.transpose()? {
             match written.await {
-                Err(Refusal::NoQuorum(_)) if !holds_locks => {}
+                Err(Refusal::NoQuorum(_) | Refusal::Busy(_)) if !holds_locks => {}
                 written => drop(written?),
             }
         }

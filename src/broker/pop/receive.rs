@@ -183,14 +183,12 @@ async fn propose_pop(
         Some(id) => Command::ForwardedPop(id, pop.clone(), selections),
         None => Command::Pop(pop.clone(), selections),
     };
-    let outcome = node
-        .proposer
-        .command(Instant::now() + REPLY_WITHIN, &command)
-        .await?;
-    let CommandOutcome::Popped(retries) = outcome else {
-        return Err(Refusal::NoQuorum(
-            "the forwarding node no longer awaits this pop".into(),
-        ));
+    let begun = Instant::now();
+    let diagnose = |refusal| node.cluster.diagnose(refusal, begun);
+    let outcome = node.proposer.command(begun + REPLY_WITHIN, &command).await;
+    let CommandOutcome::Popped(retries) = outcome.map_err(diagnose)? else {
+        let why = "the forwarding node no longer awaits this pop";
+        return Err(diagnose(Refusal::Busy(why.into())));
     };
     assert_eq!(
         retries.len(),

@@ -435,7 +435,8 @@ async fn final_read(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> 
 /// Ends an empty pull at a node whose state may be stale. If another node leads, it can respond.
 fn unconfirmed(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> Outcome {
     let remark = "this node cannot confirm that it has the latest messages";
-    let refusal = Refusal::NoQuorum(remark.to_string());
+    let refusal = Refusal::Busy(remark.to_string());
+    let refusal = node.cluster.diagnose(refusal, request.arrived);
     let leader = node.cluster.leadership().leader();
     if request.channel.is_none() || leader.is_none_or(|leader| leader == node.id()) {
         Err(refusal)

@@ -219,10 +219,7 @@ async fn a_deadline_makes_a_proposed_write_unknown_and_refuses_a_queued_write() 
     }
     let gathering = rig.submit_until(in_ms(100), "gathering");
     assert!(matches!(proposed.await.unwrap(), Err(Refusal::Unknown(_))));
-    assert!(matches!(
-        gathering.await.unwrap(),
-        Err(Refusal::NoQuorum(_))
-    ));
+    assert!(matches!(gathering.await.unwrap(), Err(Refusal::Busy(_))));
     taken.remove(0).complete.send(Ok(stored([7]))).unwrap();
     assert_eq!(offset_of(patient).await, 7, "a late entry still completes");
     assert!(
@@ -238,7 +235,7 @@ async fn writes_to_a_stuck_log_are_refused_at_their_deadline() {
     let first = rig.submit_until(in_ms(50), "first");
     let second = rig.submit_until(in_ms(60), "second");
     for receiver in [first, second] {
-        assert!(matches!(receiver.await.unwrap(), Err(Refusal::NoQuorum(_))));
+        assert!(matches!(receiver.await.unwrap(), Err(Refusal::Busy(_))));
     }
     *rig.log.stuck.lock() = false;
     let after = rig.submit("after");

@@ -285,8 +285,9 @@ impl<N: Send + Sync> Pending<N> {
     /// Returns the reason why no leader has served the request.
     fn refusal(&self, gate: LogRefusal) -> Refusal {
         let failure = self.failure.clone().filter(|_| self.attempt.has_failed);
+        let cluster = &self.router.cluster;
         match (gate, failure) {
-            (_, Some(why)) => Refusal::NoQuorum(why),
+            (_, Some(why)) => cluster.diagnose(Refusal::Busy(why), self.request.arrived),
             (LogRefusal::NotLeader { .. } | LogRefusal::NotReady, _) => self.router.no_leader(),
             (gate, _) => gate.into(),
         }

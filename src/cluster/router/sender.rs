@@ -20,14 +20,14 @@ use crate::api::Refusal;
 use crate::cluster::forwarding::wire::{self, OpenPass};
 use crate::cluster::request::Request;
 use crate::cluster::stream::{CopyResult, PassId, Stall};
-use crate::cluster::wait_for_change;
+use crate::cluster::{Cluster, wait_for_change};
 use crate::limits::Pacer;
 
 /// The interval at which open writes expire, and at which a pass is tried again while writes wait.
 const TICK: Duration = Duration::from_millis(10);
 /// The interval at which a pass is tried again while no write waits.
 const IDLE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// The time without a response after which the opening of a pass counts as a stall.
+/// The time without a response after which the opening of a pass can count as a stall.
 const OPENS_WITHIN: Duration = Duration::from_millis(200);
 
 pub(super) struct Sender<N: 'static> {
@@ -79,7 +79,12 @@ impl<N: Send + Sync> Sender<N> {
             sleep(OPENS_WITHIN).await;
             let why = format!("{} does not respond", router.cluster.names.of(leader));
             loop {
-                router.expire_writes(Stall::new(Refusal::NoQuorum(why.clone())));
+                let slow = Refusal::Busy(why.clone());
+                match router.cluster.diagnose(slow, Instant::now()) {
+                    // The leader works, so the writes may wait until their deadlines.
+                    Refusal::Busy(_) => stream.expire(Instant::now(), None),
+                    shortage => router.expire_writes(Stall::new(shortage)),
+                }
                 sleep(TICK).await;
             }
         };
@@ -191,8 +196,9 @@ impl<N: Send + Sync> Sender<N> {
                         let cluster = &router.cluster;
                         let results = cluster.forwarding.ask_batch(leader, call, &batch).await;
                         cluster.stream.count_call(batch[0].body.kind(), -1);
-                        let failed =
-                            |error| vec![failure(&cluster.names.of(leader), &error); batch.len()];
+                        let failed = |error| {
+                            vec![failure(cluster, leader, &error, batch[0].arrived); batch.len()]
+                        };
                         router.record_all(id, &batch, results.unwrap_or_else(failed));
                     });
                 }
@@ -233,17 +239,21 @@ fn leadership_of(view: &View) -> (Option<NodeId>, u64) {
 
 fn unsent(leader: &str, error: &CallError) -> Stall {
     let (CallError::NotSent(why) | CallError::NoAnswer(why)) = error;
-    Stall::new(Refusal::NoQuorum(format!("{leader}: {why}")))
+    Stall::new(Refusal::Busy(format!("{leader}: {why}")))
 }
 
-/// Returns the result of the copies of a failed call.
-fn failure(leader: &str, error: &CallError) -> CopyResult {
+/// Returns the result of the copies of a failed call, whose first write has `arrived` at this node.
+fn failure(cluster: &Cluster, leader: NodeId, error: &CallError, arrived: Instant) -> CopyResult {
+    let leader = &cluster.names.of(leader);
     match error {
         // Fault injection: refuses a write that the leader may have committed.
         CallError::NoAnswer(_) if sabotage::on(Sabotage::UnansweredRefused) => {
             CopyResult::NotProposed(Err(Refusal::NotLeader { leader: None }))
         }
-        CallError::NoAnswer(why) => CopyResult::Lost(format!("{leader} did not answer: {why}")),
+        CallError::NoAnswer(why) => {
+            let unknown = Refusal::Unknown(format!("{leader} did not answer: {why}"));
+            CopyResult::Lost(cluster.diagnose(unknown, arrived).to_string())
+        }
         CallError::NotSent(_) => CopyResult::Returned(Some(unsent(leader, error))),
     }
 }

@@ -86,14 +86,18 @@ impl<N: Send + Sync> Router<N> {
         }
         if replaces != Some(id) && cluster.store.session_of(from) == replaces {
             let node = from;
-            let deadline = Instant::now() + REPLY_WITHIN;
+            let begun = Instant::now();
             let command = Command::OpenSession { node, id, replaces };
-            let opened = cluster.proposer.command(deadline, &command).await;
-            opened.map_err(|refusal| match refusal {
+            let opened = cluster
+                .proposer
+                .command(begun + REPLY_WITHIN, &command)
+                .await;
+            let opened = opened.map_err(|refusal| match refusal {
                 // No write has been sent, so the refusal of the waiting writes is definite.
-                Refusal::Unknown(why) => Stall::new(Refusal::NoQuorum(why)),
-                refusal => Stall::new(refusal),
-            })?;
+                Refusal::Unknown(why) => Refusal::Busy(why),
+                refusal => refusal,
+            });
+            opened.map_err(|refusal| Stall::new(cluster.diagnose(refusal, begun)))?;
         }
         let is_new_shortage = |(_, since)| since < REPLICAS_GRACE;
         while cluster.acks.check().is_err_and(is_new_shortage) {
@@ -285,8 +289,13 @@ impl<N: Send + Sync> WriteAttempt<N> {
         Ok(())
     }
 
+    /// Names the cause of a timeout. Only the leader knows whether its followers store entries.
+    fn diagnose(&self, refusal: Refusal) -> Refusal {
+        self.router.cluster.diagnose(refusal, self.request.arrived)
+    }
+
     fn written(self, write: Write, written: Result<Written, Refusal>) {
-        match written {
+        match written.map_err(|refusal| self.diagnose(refusal)) {
             Ok(Written {
                 outcome: WriteOutcome::Repeated(first),
                 acknowledged,
@@ -306,6 +315,10 @@ impl<N: Send + Sync> WriteAttempt<N> {
                 self.end(CopyResult::NotProposed(Err(refusal)));
             }
             // Apply skips the successors that the proposer has already queued.
+            Err(Refusal::Unavailable(why)) => {
+                let stall = Stall::new(self.diagnose(Refusal::Busy(why)));
+                self.give_back(Some(stall), None);
+            }
             Err(refusal) => self.give_back(Some(Stall::new(refusal)), None),
         }
     }
@@ -317,7 +330,10 @@ impl<N: Send + Sync> WriteAttempt<N> {
             |why: &str| fallback.map_or_else(|| Err(Refusal::Busy(why.into())), |held| *held);
         let outcome = match outcome {
             WriteOutcome::Settled | WriteOutcome::Skipped => return self.give_back(None, None),
-            WriteOutcome::TooLate => Err(self.router.no_leader()),
+            WriteOutcome::TooLate => {
+                let why = "the write reached the log after its deadline";
+                Err(self.diagnose(Refusal::Busy(why.into())))
+            }
             WriteOutcome::Overtaken => no_effect("the write was overtaken by a later write"),
             WriteOutcome::Empty => no_effect("the write was interrupted, and had no effect"),
             WriteOutcome::Command(CommandOutcome::Rejected(why)) => {

@@ -120,7 +120,7 @@ impl Demand {
     }
 }
 
-/// The capacity of the way to the leader.
+/// The capacity of the way into the log: the link to the leader, and the replication.
 #[derive(Default)]
 pub(super) struct Path {
     /// Whether this node is the leader.
@@ -137,11 +137,10 @@ pub(super) struct Path {
 
 impl Path {
     /// Records that `bytes` bytes were in flight at `sent`, and that the last of them has its
-    /// result.
-    pub fn measure(&mut self, bytes: usize, sent: Instant) {
+    /// result `now`.
+    pub fn measure(&mut self, bytes: usize, sent: Instant, now: Instant) {
         // The time of a few bytes shows only the latency.
-        if !self.is_local && bytes >= IN_FLIGHT_MIN / 2 {
-            let now = Instant::now();
+        if bytes >= IN_FLIGHT_MIN / 2 {
             self.sample_bytes = bytes;
             self.rate = Some((
                 bytes as f64 / (now - sent).as_secs_f64(),
@@ -152,22 +151,16 @@ impl Path {
 
     /// Returns the number of bytes that can pass within `time`, if the rate is known.
     fn bytes_within(&self, time: Duration, now: Instant) -> Option<usize> {
-        let (rate, _) = self
-            .rate
-            .filter(|(_, until)| now < *until && !self.is_local)?;
+        let (rate, _) = self.rate.filter(|(_, until)| now < *until)?;
         Some((rate * time.as_secs_f64()) as usize)
     }
 
     pub fn has_room_for(&self, demand: &Demand, now: Instant) -> bool {
-        let default = if self.is_local {
-            IN_FLIGHT_MAX
-        } else {
-            IN_FLIGHT_INITIAL
+        let budget = match self.bytes_within(QUEUE_TIME, now) {
+            _ if self.is_local && sabotage::on(Sabotage::LocalRateUnknown) => IN_FLIGHT_MAX,
+            Some(bytes) => bytes.clamp(IN_FLIGHT_MIN, IN_FLIGHT_MAX),
+            None => IN_FLIGHT_INITIAL,
         };
-        let budget = self
-            .bytes_within(QUEUE_TIME, now)
-            .unwrap_or(default)
-            .clamp(IN_FLIGHT_MIN, IN_FLIGHT_MAX);
         let calls = self.calls[usize::from(demand.is_send)];
         let own = demand.own;
         let has_bytes = demand.is_light() || demand.total.bytes_of(demand.is_send) < budget;

@@ -14,6 +14,10 @@ use crate::api::{
 const HOLD: Duration = Duration::from_secs(1);
 const DONE: Outcome = Ok(ClientResponse::Done);
 
+fn stream() -> Stream {
+    Stream::new(7, |refusal, _| refusal)
+}
+
 fn push(
     stream: &Stream,
     port: u16,
@@ -30,8 +34,7 @@ fn push(
         ..Request::new(body, Caller::NODE, Instant::now())
     };
     let responder = Box::new(sender);
-    let held_until = Some(Instant::now() + HOLD);
-    stream.push(OpenWrite::new(request, responder, held_until, None));
+    stream.push(OpenWrite::new(request, responder, Some(HOLD), None));
     outcome
 }
 
@@ -102,7 +105,7 @@ async fn a_write_is_refused_only_if_no_copy_can_take_effect() {
         ([refused(), lost()], Err(unknown.clone()), never),
     ];
     for (results, expected, after) in table {
-        let stream = Stream::new(7);
+        let stream = stream();
         let begun = Instant::now();
         let mut outcome = send(&stream);
         let passes = [false, true].map(|is_retry| {
@@ -125,7 +128,7 @@ async fn a_write_is_refused_only_if_no_copy_can_take_effect() {
 
 #[tokio::test(start_paused = true)]
 async fn after_a_doubt_the_next_pass_starts_at_the_oldest_open_write() {
-    let stream = Stream::new(7);
+    let stream = stream();
     let _outcomes = [(); 4].map(|()| send(&stream));
     let first = open(&stream);
     assert_eq!(take(&stream).len(), 4);
@@ -145,7 +148,7 @@ async fn after_a_doubt_the_next_pass_starts_at_the_oldest_open_write() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_without_a_slot_delays_only_its_connection() {
-    let stream = Stream::new(7);
+    let stream = stream();
     stream.set_window_max(32);
     let mut outcomes = Vec::from_iter((0..27).map(|_| send(&stream)));
     let pass = open(&stream);
@@ -170,10 +173,12 @@ async fn a_write_without_a_slot_delays_only_its_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_gets_half_of_the_window_for_large_outcomes() {
-    let stream = Stream::new(7);
+    let stream = stream();
     let _outcomes = [OUTCOME_BYTES_MAX + 1, 100, 1000].map(|bytes| command(&stream, 1, bytes));
-    let pass = stream.next_pass();
-    stream.begin_pass(true);
+    let pass = open(&stream);
+    // A fast path has room for the bytes of all these requests.
+    let now = Instant::now();
+    stream.state.lock().path.measure(1 << 20, now, now);
     assert_eq!([take(&stream), take(&stream)], [vec![(1, false)], vec![]]);
     advance(HOLD).await;
     assert_eq!(take(&stream), [(2, false)]);
@@ -185,27 +190,36 @@ async fn a_connection_gets_half_of_the_window_for_large_outcomes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_that_cannot_arrive_in_time_is_refused_unsent() {
-    for commits in [true, false] {
-        let stream = Stream::new(7);
-        let [_first, mut second] = [4 << 20; 2].map(|bytes| send_from(&stream, 1, bytes));
-        let _light = send_from(&stream, 2, 100);
-        let pass = open(&stream);
-        assert_eq!([take(&stream), take(&stream)], [[(1, false)], [(2, false)]]);
-        advance(REPLY_WITHIN - TRANSIT_TIME).await;
-        if commits {
-            stream.record(pass, 1, Applied(DONE));
-        }
-        assert_eq!(take(&stream), []);
-        match second.try_recv().unwrap() {
-            Err(Refusal::Busy(_)) => assert!(commits),
-            other => assert!(!commits && matches!(other, Err(Refusal::NoQuorum(_)))),
-        }
+    let stream = Stream::new(7, |busy, _| Refusal::NoQuorum(format!("diagnosed: {busy}")));
+    let [_first, mut second] = [4 << 20; 2].map(|bytes| send_from(&stream, 1, bytes));
+    let _light = send_from(&stream, 2, 100);
+    open(&stream);
+    assert_eq!([take(&stream), take(&stream)], [[(1, false)], [(2, false)]]);
+    advance(REPLY_WITHIN - TRANSIT_TIME).await;
+    assert_eq!(take(&stream), []);
+    let why = "diagnosed: the write queue is full: the write cannot reach the log in time";
+    assert_eq!(second.try_recv(), Ok(Err(Refusal::NoQuorum(why.into()))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_behind_earlier_writes_does_not_use_up_the_hold() {
+    let stream = stream();
+    let [_first, mut second] = [4 << 20; 2].map(|bytes| send_from(&stream, 1, bytes));
+    let pass = open(&stream);
+    take(&stream);
+    advance(HOLD).await;
+    stream.record(pass, 1, Applied(DONE));
+    let stall = Stall::new(Refusal::NoQuorum("no leader".into()));
+    for is_refused in [false, true] {
+        advance(HOLD / 2).await;
+        stream.expire(Instant::now(), Some(&stall));
+        assert_eq!(second.try_recv().is_ok(), is_refused);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_session_repeats_only_the_writes_that_are_not_in_doubt() {
-    let stream = Stream::new(7);
+    let stream = stream();
     let mut outcomes = [(); 2].map(|()| send(&stream));
     let old = open(&stream);
     take(&stream);
@@ -220,7 +234,7 @@ async fn a_new_session_repeats_only_the_writes_that_are_not_in_doubt() {
 
 #[tokio::test(start_paused = true)]
 async fn sends_and_commands_do_not_use_up_the_shares_of_each_other() {
-    let stream = Stream::new(7);
+    let stream = stream();
     stream.count_call(RequestKind::BatchAck, 500);
     let _send = send_from(&stream, 1, 4 << 20);
     open(&stream);
@@ -231,7 +245,7 @@ async fn sends_and_commands_do_not_use_up_the_shares_of_each_other() {
 
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_commands_is_not_overtaken() {
-    let stream = Stream::new(7);
+    let stream = stream();
     let _burst = [(); 200].map(|()| command(&stream, 1, 100));
     let mut later = command(&stream, 2, 100);
     let pass = open(&stream);
@@ -242,7 +256,7 @@ async fn a_burst_of_commands_is_not_overtaken() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pause_during_a_small_transfer_refuses_no_large_write() {
-    let stream = Stream::new(7);
+    let stream = stream();
     let _small = send_from(&stream, 1, 600_000);
     let pass = open(&stream);
     take(&stream);
@@ -255,7 +269,7 @@ async fn a_pause_during_a_small_transfer_refuses_no_large_write() {
 #[tokio::test(start_paused = true)]
 async fn acknowledgements_without_a_pause_are_not_throttled() {
     const ACKS: usize = 5000;
-    let stream = Stream::new(7);
+    let stream = stream();
     let ack = ClientRequest::Ack(AckRequest {
         group: "g".into(),
         topic: "t".into(),

@@ -1,0 +1,122 @@
+//! Tells load from a lack of replicas, for a request that has timed out or found no room.
+//!
+//! A timeout alone is no evidence of a missing replica, so the code that detects a timeout returns
+//! [`Refusal::Busy`]. [`diagnose`] turns it into [`Refusal::NoQuorum`] only if there is evidence.
+//! Responses, metrics, alerts and the console all derive their cause from the result.
+
+use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::{Group, Refusal as LogRefusal, WriteKind};
+use tokio::time::Instant;
+
+use crate::api::Refusal;
+
+/// The state of the group when a request ends, as one node knows it.
+#[derive(Clone, Debug)]
+pub(super) struct Evidence {
+    /// The result of this node's gate for the smallest writes.
+    gate: Result<(), LogRefusal>,
+    /// Whether this node is connected to another node that leads, and receives its heartbeats.
+    follows: bool,
+    /// Whether the leader has changed since the request arrived.
+    has_new_leader: bool,
+}
+
+impl Evidence {
+    /// Collects the evidence for a request that has `arrived` at this node. Does no I/O.
+    pub fn collect(group: &Group, arrived: Instant) -> Evidence {
+        let (leader, led_since) = {
+            let view = group.view();
+            let view = view.borrow();
+            (view.leader, view.led_since)
+        };
+        let connectivity = group.connectivity();
+        let is_connected = leader.is_some_and(|node| connectivity.connected_at(node).is_some());
+        Evidence {
+            gate: group.gate(WriteKind::Reclaim),
+            follows: is_connected && connectivity.active_leader().is_some(),
+            has_new_leader: led_since > arrived,
+        }
+    }
+
+    /// Describes why the group could not take a write, unless the only reason is load.
+    fn shortage(&self) -> Option<String> {
+        match &self.gate {
+            Err(LogRefusal::NotLeader { .. }) if !self.follows => {
+                Some("this node has no contact with a leader".into())
+            }
+            // The Java 4.9 client retries code 1, but not the code of a busy broker.
+            Ok(()) | Err(LogRefusal::NotLeader { .. }) if self.has_new_leader => {
+                Some("the leader has changed".into())
+            }
+            Ok(()) | Err(LogRefusal::NotLeader { .. }) => {
+                sabotage::on(Sabotage::TimeoutLacksReplicas).then(|| "no majority".into())
+            }
+            Err(closed) => Some(closed.to_string()),
+        }
+    }
+}
+
+/// Adds the cause to a refusal for load, or to an unknown result. Other refusals already name their
+/// cause. An unknown result stays unknown.
+pub(super) fn diagnose(refusal: Refusal, evidence: &Evidence) -> Refusal {
+    match (refusal, evidence.shortage()) {
+        (Refusal::Busy(what), Some(cause)) => Refusal::NoQuorum(format!("{cause}, and {what}")),
+        (Refusal::Unknown(what), Some(cause)) => Refusal::Unknown(format!("{cause}, and {what}")),
+        (Refusal::Unknown(what), None) => Refusal::Unknown(format!(
+            "{what}; a majority responds, but the leader, the disks or the links are too slow"
+        )),
+        (refusal, _) => refusal,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_needs_evidence_to_become_a_lack_of_replicas() {
+        let follower = Err(LogRefusal::NotLeader { leader: Some(2) });
+        let no_lease = Err(LogRefusal::NoLease {
+            since_ms: 400,
+            lease_ms: 300,
+        });
+        // Columns: the gate, `follows`, `has_new_leader`, and a part of the expected cause.
+        for (gate, follows, has_new_leader, cause) in [
+            (Ok(()), false, false, None),
+            (follower.clone(), true, false, None),
+            (Ok(()), false, true, Some("has changed")),
+            (follower.clone(), true, true, Some("has changed")),
+            (follower, false, false, Some("no contact")),
+            (no_lease, false, false, Some("no response from a majority")),
+            (Err(LogRefusal::NotReady), false, true, Some("not ready")),
+            (
+                Err(LogRefusal::ReplicasStalled),
+                false,
+                false,
+                Some("disks"),
+            ),
+            (
+                Err(LogRefusal::ReplicasBehind),
+                false,
+                false,
+                Some("behind"),
+            ),
+        ] {
+            let evidence = Evidence {
+                gate,
+                follows,
+                has_new_leader,
+            };
+            match (diagnose(Refusal::Busy("late".into()), &evidence), cause) {
+                (Refusal::Busy(why), None) => assert_eq!(why, "late"),
+                (Refusal::NoQuorum(why), Some(cause)) => assert!(why.contains(cause), "{why}"),
+                (other, _) => panic!("{evidence:?}: {other:?}"),
+            }
+            let unknown = diagnose(Refusal::Unknown("late".into()), &evidence);
+            let expected = cause.unwrap_or("a majority responds");
+            assert!(!unknown.is_definite() && unknown.to_string().contains(expected));
+            let full = Refusal::ReplicasFull;
+            assert_eq!(diagnose(full.clone(), &evidence), full);
+        }
+    }
+}
