@@ -35,6 +35,14 @@ const IN_FLIGHT_MAX: usize = 2;
 /// The maximum number of log entries in flight for full batches, which gain nothing by waiting. A
 /// partly filled batch gains writes that share its fsync and its replication round trip.
 const FULL_IN_FLIGHT_MAX: usize = 8;
+/// Both limits rise by one entry for each such part of the round trip to a majority. A batch then
+/// waits for the disks, and not for the distance. A local network gets no further entries.
+const ROUND_TRIP_PER_ENTRY: Duration = Duration::from_millis(2);
+const DISTANT_ENTRIES_MAX: usize = 30;
+/// The interval at which the round trip is read again.
+const ROUND_TRIP_AGE_MAX: Duration = Duration::from_millis(100);
+/// The bytes in flight from which the distance permits no further entry.
+pub(crate) const IN_FLIGHT_BYTES: usize = FULL_IN_FLIGHT_MAX * BATCH_BYTES;
 /// The size in bytes at which a batch of writes is full. A single write may exceed this size.
 const BATCH_BYTES: usize = 256 * 1024;
 /// The number of writes at which a batch is full.
@@ -58,6 +66,9 @@ pub(super) trait Log: Send + Sync + 'static {
         payload: Bytes,
         write_kind: WriteKind,
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>>;
+
+    /// Returns the part of a commit's time that is due to the distance of the voters.
+    fn round_trip(&self) -> Duration;
 }
 
 /// Returns log time in ms.
@@ -81,6 +92,10 @@ impl Log for Group {
             let proposal = Group::propose(self, payload, write_kind).await?;
             Ok(Box::pin(proposal.result()) as Outcome)
         })
+    }
+
+    fn round_trip(&self) -> Duration {
+        self.connectivity().majority_round_trip()
     }
 }
 
@@ -143,7 +158,11 @@ struct Queue {
     builder: EntryBuilder,
     writes: Vec<Queued>,
     waiting_bytes: usize,
+    /// The number of entries in flight, and the size of their payloads.
     in_flight: usize,
+    in_flight_bytes: usize,
+    /// The number of further entries that may be in flight because the voters are distant.
+    distant_entries: usize,
     /// The number of sealed batches ahead of the last write that a pop must not overtake.
     fixed_batches: usize,
     /// The deadline for which the task that proposes batches has set its timer.
@@ -229,6 +248,11 @@ impl Queue {
         self.waiting_bytes += batch.payload.len() - before;
     }
 
+    /// Returns whether no write waits to be proposed.
+    fn is_empty(&self) -> bool {
+        self.writes.is_empty() && self.full.is_empty()
+    }
+
     /// Seals the open batch, unless it is empty.
     fn seal(&mut self) {
         if !self.writes.is_empty() {
@@ -246,12 +270,23 @@ impl Queue {
             FULL_IN_FLIGHT_MAX
         };
         self.in_flight < limit
+            || (self.in_flight < limit + self.distant_entries
+                && self.in_flight_bytes < IN_FLIGHT_BYTES)
     }
 
-    /// Counts the end of an entry in flight.
-    fn end_flight(&mut self) {
+    /// Takes the next batch and counts it as in flight, if the limits permit that.
+    fn begin_flight(&mut self) -> Option<Batch> {
+        let batch = self.may_propose().then(|| self.next()).flatten()?;
+        self.in_flight += 1;
+        self.in_flight_bytes += batch.payload.len();
+        Some(batch)
+    }
+
+    /// Counts the end of an entry in flight, whose payload has this size.
+    fn end_flight(&mut self, bytes: usize) {
         assert!(self.in_flight > 0, "no entry is in flight");
         self.in_flight -= 1;
+        self.in_flight_bytes -= bytes;
     }
 
     /// Takes the batch to propose next.
@@ -321,15 +356,27 @@ impl Proposer {
     /// Returns whether every write that was queued so far has been applied or refused.
     pub(crate) fn is_idle(&self) -> bool {
         let queue = self.shared.queue.lock();
-        queue.in_flight == 0 && queue.writes.is_empty() && queue.full.is_empty()
+        queue.in_flight == 0 && queue.is_empty()
+    }
+
+    /// Returns the size of the writes that are queued or in flight.
+    pub(crate) fn open_bytes(&self) -> usize {
+        let queue = self.shared.queue.lock();
+        queue.waiting_bytes + queue.in_flight_bytes
+    }
+
+    /// Returns whether the voters are so distant that a task should not wait for each commit.
+    pub(crate) fn is_distant(&self) -> bool {
+        self.shared.queue.lock().distant_entries > 0
     }
 
     /// Queues a write, and calls `done` exactly once with the result. Returns false if the write
     /// was refused immediately. `lifetime` lasts from the write's arrival to its deadline.
     ///
-    /// If a deadline passes before its batch is proposed, the whole batch is refused as busy. If it
-    /// passes afterwards, the outcome of that write is unknown. `done` runs on the calling thread or
-    /// on a runtime task, and must not block.
+    /// If a deadline passes before its batch is proposed, that write is refused as busy. The other
+    /// writes of the batch get [`Refusal::Unavailable`], and may be submitted again. If a deadline
+    /// passes afterwards, the outcome of that write is unknown. `done` runs on the calling thread
+    /// or on a runtime task, and must not block.
     pub(crate) fn submit(
         &self,
         write: Write,
@@ -492,11 +539,11 @@ impl Proposer {
 /// The driver task: proposes batches in order, within the limit on entries in flight.
 #[expect(clippy::disallowed_methods, reason = "ends with one log entry")]
 async fn drive(shared: Arc<Shared>) {
+    let mut measures_at = Instant::now();
     loop {
         let (batch, deadline) = {
             let mut queue = shared.queue.lock();
-            let batch = queue.may_propose().then(|| queue.next()).flatten();
-            queue.in_flight += usize::from(batch.is_some());
+            let batch = queue.begin_flight();
             queue.watched = queue.first_deadline();
             (batch, queue.watched)
         };
@@ -510,15 +557,24 @@ async fn drive(shared: Arc<Shared>) {
             }
             continue;
         };
+        let bytes = batch.payload.len();
         #[cfg(test)]
         if std::mem::take(&mut shared.queue.lock().loses_leadership) {
-            shared.queue.lock().end_flight();
+            shared.queue.lock().end_flight(bytes);
             fail(batch.writes, &Refusal::NotLeader { leader: None });
             continue;
         }
         let deadline = batch.first_deadline();
         let write_kind = batch.write_kind();
         let begun = Instant::now();
+        if begun >= measures_at {
+            measures_at = begun + ROUND_TRIP_AGE_MAX;
+            let entries = shared
+                .log
+                .round_trip()
+                .div_duration_f64(ROUND_TRIP_PER_ENTRY);
+            shared.queue.lock().distant_entries = DISTANT_ENTRIES_MAX.min(entries as usize);
+        }
         let proposed = if deadline <= begun {
             None
         } else {
@@ -528,14 +584,20 @@ async fn drive(shared: Arc<Shared>) {
         };
         match proposed {
             Some(Ok(outcome)) => {
-                detach(complete_entry(shared.clone(), outcome, batch.writes, begun));
+                detach(complete_entry(
+                    shared.clone(),
+                    outcome,
+                    batch.writes,
+                    bytes,
+                    begun,
+                ));
             }
             Some(Err(error)) => {
-                shared.queue.lock().end_flight();
+                shared.queue.lock().end_flight(bytes);
                 fail(batch.writes, &error.into());
             }
             None => {
-                shared.queue.lock().end_flight();
+                shared.queue.lock().end_flight(bytes);
                 refuse_as_late(batch.writes);
             }
         }
@@ -559,8 +621,12 @@ fn refuse_late(shared: &Shared) {
 }
 
 fn refuse_as_late(writes: Vec<Queued>) {
+    let now = Instant::now();
+    let (late, others) = writes.into_iter().partition(|write| write.deadline <= now);
     let why = "the write timed out while it was queued behind uncommitted entries";
-    fail(writes, &Refusal::Busy(why.to_string()));
+    fail(late, &Refusal::Busy(why.to_string()));
+    let why = "an earlier write of the same batch timed out behind uncommitted entries";
+    fail(others, &Refusal::Unavailable(why.to_string()));
 }
 
 fn fail(writes: Vec<Queued>, error: &Refusal) {
@@ -578,6 +644,7 @@ async fn complete_entry(
     shared: Arc<Shared>,
     mut outcome: Outcome,
     writes: Vec<Queued>,
+    bytes: usize,
     begun: Instant,
 ) {
     let arrived = writes
@@ -605,8 +672,14 @@ async fn complete_entry(
         };
         fail(late.collect(), &refusal);
     };
-    shared.queue.lock().end_flight();
-    shared.driver.notify_one();
+    let has_waiting = {
+        let mut queue = shared.queue.lock();
+        queue.end_flight(bytes);
+        !queue.is_empty()
+    };
+    if has_waiting {
+        shared.driver.notify_one();
+    }
     let done = match result {
         Ok(done) => done,
         Err(error) => return fail(writes.into_iter().flatten().collect(), &error.into()),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 
 use super::Pending;
-use super::delivery::{self, PIPELINE, POLL_INTERVAL};
+use super::delivery::{self, Drain, PIPELINE, POLL_INTERVAL};
 use crate::api::{Cause, Refusal};
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::schedule::Schedule;
@@ -41,23 +41,32 @@ pub(super) const SCHEDULE: Schedule<Pending, Vec<Option<Next>>> = Schedule {
     step: |node, levels| Box::pin(deliver_levels(node, levels)),
 };
 
-/// Delivers one batch of each level. A level that fails does not stop the others.
+/// Delivers batches of all levels in turn. A level that fails does not stop the others.
 async fn deliver_levels(
     node: &Proposing<Pending>,
     levels: &mut Vec<Option<Next>>,
 ) -> Result<bool, Refusal> {
     levels.resize(node.delay_queues() as usize, None);
-    let mut result = Ok(false);
-    for (index, level) in levels.iter_mut().enumerate() {
-        match deliver_level(node, index, level).await {
-            Ok(left) => result = result.map(|more| more || left),
-            Err(why) => {
-                *level = None;
-                result = Err(Cause::Failed.refusal(format!("level {}: {why}", index + 1)));
+    let progress = |index: usize| node.store.delay_progress(index as u32 + 1);
+    let starts: Vec<i64> = (0..levels.len()).map(progress).collect();
+    // Each level that may have more due messages, with its first offset that is not in flight.
+    let mut turns: Vec<(usize, i64)> = starts.iter().copied().enumerate().collect();
+    let mut drain = Drain::begin(node);
+    let mut result = Ok(());
+    while !turns.is_empty() && !drain.is_over() {
+        for (index, from) in std::mem::take(&mut turns) {
+            match deliver_level(node, &mut drain, index, from, &mut levels[index]).await {
+                Ok(rest) => turns.extend(rest.map(|from| (index, from))),
+                Err(why) => {
+                    levels[index] = None;
+                    result = Err(Cause::Failed.refusal(format!("level {}: {why}", index + 1)));
+                }
             }
         }
     }
-    result
+    drain.finish().await.and(result)?;
+    let has_advanced = |(index, _): &(usize, i64)| progress(*index) > starts[*index];
+    Ok(turns.iter().any(has_advanced))
 }
 
 /// Returns the delay of a level. A level beyond the configured levels uses the last delay.
@@ -75,39 +84,42 @@ pub(super) fn due_ms(node: &Context, record: &Record<'_>) -> i64 {
         .saturating_add(delay.as_millis() as i64)
 }
 
-/// Delivers one batch of a level's due messages. Returns `true` if more messages may be due.
+/// Proposes one batch of a level's due messages, starting at the offset `from`. Returns the next
+/// offset if more messages may be due.
 async fn deliver_level(
-    node: &Proposing<Pending>,
+    node: &Pending,
+    drain: &mut Drain<'_>,
     index: usize,
+    from: i64,
     next: &mut Option<Next>,
-) -> Result<bool, Refusal> {
+) -> Result<Option<i64>, Refusal> {
     let queue = index as i32;
-    let number = index as u32 + 1;
     let Some((_, end)) = node.store.queue_bounds(SCHEDULE_TOPIC, queue) else {
-        return Ok(false);
+        return Ok(None);
     };
-    let progress = node.store.delay_progress(number);
-    if !is_to_be_read(*next, progress, end, node.log_time_ms()) {
-        return Ok(false);
+    if !is_to_be_read(*next, from, end, node.log_time_ms()) {
+        return Ok(None);
     }
-    let Some(found) = read(node, queue, progress).await? else {
-        return Ok(false);
+    drain.wait_for_room().await?;
+    let Some(found) = read(node, queue, from).await? else {
+        return Ok(None);
     };
     let now_ms = node.log_time_ms();
     let mut deliveries = Vec::new();
+    let mut rest = None;
     for message in split_records(found) {
         let record = Record::stored(&message);
-        let due_ms = due_ms(node, &record);
+        let (offset, due_ms) = (record.queue_offset(), due_ms(node, &record));
         if due_ms > now_ms {
-            let offset = record.queue_offset();
             *next = Some(Next { offset, due_ms });
+            rest = None;
             break;
         }
         deliveries.push(delivery::when_due(node, &message));
+        rest = Some(offset + 1);
     }
-    delivery::deliver(node, deliveries).await?;
-    let now = node.store.delay_progress(number);
-    Ok(now > progress && is_to_be_read(*next, now, end, now_ms))
+    drain.push(deliveries);
+    Ok(rest.filter(|offset| *offset < end))
 }
 
 async fn read(node: &Pending, queue: i32, from: i64) -> Result<Option<Bytes>, Refusal> {

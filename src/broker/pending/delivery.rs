@@ -4,6 +4,8 @@
 //! A delivery entry takes effect only if the message is still pending when the entry is applied. A
 //! delivery that is proposed twice, by one node or by successive leaders, therefore happens once.
 
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,9 +13,11 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::state::Pending;
 use crate::api::{REPLY_WITHIN, Refusal};
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::{Context, Feature, Proposing, key_search};
+use crate::cluster::proposer::{IN_FLIGHT_BYTES, Written};
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Properties, Record, property, push_property};
 use crate::protocol::names;
@@ -27,12 +31,17 @@ use crate::store::{
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Limits of one batch of deliveries, which are proposed without waiting for each other.
 ///
-/// A batch is large enough that a backlog drains at the log's throughput rather than at its
-/// latency, and small enough not to starve other writes.
+/// A batch is large enough that a backlog drains at the throughput of a local group rather than at
+/// its latency, and small enough not to starve other writes.
 pub const PIPELINE: ReadLimits = ReadLimits {
     messages_max: 512,
     bytes_max: 1024 * 1024,
 };
+
+/// The time after which a [`Drain`] ends, so that other due messages get their turn.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+/// The typical size in bytes of a delivery without its body and its properties.
+const DELIVERY_BYTES: usize = 128;
 
 /// The destination of a pending message, and the fields that differ in its delivered copy.
 #[derive(Debug, PartialEq, Eq)]
@@ -161,6 +170,13 @@ pub async fn deliver_by(
     deliveries: Vec<Write>,
     deadline: Instant,
 ) -> Result<usize, Refusal> {
+    count_applied(propose(node, deliveries, deadline)).await
+}
+
+/// The future outcomes of proposed deliveries.
+type Outcomes = Vec<oneshot::Receiver<Result<Written, Refusal>>>;
+
+fn propose(node: &Proposing<impl Feature>, deliveries: Vec<Write>, deadline: Instant) -> Outcomes {
     let mut outcomes = Vec::new();
     for delivery in deliveries {
         let (sender, outcome) = oneshot::channel();
@@ -179,6 +195,10 @@ pub async fn deliver_by(
         );
         outcomes.push(outcome);
     }
+    outcomes
+}
+
+async fn count_applied(outcomes: Outcomes) -> Result<usize, Refusal> {
     let mut applied = 0;
     for outcome in outcomes {
         let written = outcome
@@ -190,6 +210,106 @@ pub async fn deliver_by(
         ));
     }
     Ok(applied)
+}
+
+/// The batches of a backlog of due messages that are in flight.
+///
+/// Producers keep many writes in flight, so a single batch would fall behind them. All drains
+/// together keep as many bytes in flight as the other writes, and enough to fill the way to distant
+/// voters.
+pub(super) struct Drain<'a> {
+    node: &'a Proposing<Pending>,
+    /// The size in bytes and the outcomes of each batch, oldest first.
+    batches: VecDeque<(usize, Outcomes)>,
+    until: Instant,
+}
+
+impl Drain<'_> {
+    pub fn begin(node: &Proposing<Pending>) -> Drain<'_> {
+        Drain {
+            node,
+            batches: VecDeque::new(),
+            until: Instant::now() + DRAIN_TIME,
+        }
+    }
+
+    /// Returns whether the caller should finish, and look for the earliest due messages again.
+    pub fn is_over(&self) -> bool {
+        Instant::now() >= self.until
+    }
+
+    /// Waits until another batch may be proposed.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error of an earlier batch.
+    pub async fn wait_for_room(&mut self) -> Result<(), Refusal> {
+        // A batch is built without a pause, so other tasks must run between two batches.
+        tokio::task::yield_now().await;
+        while !self.batches.is_empty() && self.is_full() {
+            self.complete_oldest().await?;
+        }
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        let proposer = &self.node.proposer;
+        let draining = self.node.draining_bytes.load(Relaxed);
+        let others = proposer.open_bytes().saturating_sub(draining);
+        let least = if proposer.is_distant() {
+            IN_FLIGHT_BYTES
+        } else {
+            0
+        };
+        draining + PIPELINE.bytes_max / 2 > others.max(least)
+    }
+
+    /// Proposes one batch of deliveries in order.
+    pub fn push(&mut self, deliveries: Vec<Write>) {
+        let size = |write: &Write| write.change.body_bytes() + DELIVERY_BYTES;
+        let bytes = deliveries.iter().map(size).sum();
+        self.node.draining_bytes.fetch_add(bytes, Relaxed);
+        let outcomes = propose(self.node, deliveries, Instant::now() + REPLY_WITHIN);
+        self.batches.push_back((bytes, outcomes));
+    }
+
+    async fn complete_oldest(&mut self) -> Result<(), Refusal> {
+        let (_, outcomes) = self.batches.front_mut().expect("a batch is in flight");
+        let outcomes = std::mem::take(outcomes);
+        let count = outcomes.len();
+        let applied = count_applied(outcomes).await;
+        self.release_oldest();
+        // After a delivery without an effect, those of the same delay level have none either.
+        if applied != Ok(count) {
+            self.until = Instant::now();
+        }
+        applied.map(drop)
+    }
+
+    fn release_oldest(&mut self) {
+        let bytes = self.batches.pop_front().map_or(0, |(bytes, _)| bytes);
+        self.node.draining_bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    /// Waits for all batches.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error of a batch.
+    pub async fn finish(mut self) -> Result<(), Refusal> {
+        while !self.batches.is_empty() {
+            self.complete_oldest().await?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Drain<'_> {
+    fn drop(&mut self) {
+        while !self.batches.is_empty() {
+            self.release_oldest();
+        }
+    }
 }
 
 /// Returns whether retention has deleted the timer or half message at this queue offset.

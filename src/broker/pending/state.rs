@@ -1,7 +1,7 @@
 //! The state of pending messages that is not replicated.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use crate::broker::clients::Clients;
 use crate::broker::context::{Context, impl_feature};
@@ -14,6 +14,8 @@ pub(crate) struct Pending {
     pub(super) disk_limit: AtomicU64,
     /// The size in bytes of the pending messages that are admitted but not applied yet.
     pub(super) in_flight: Arc<AtomicU64>,
+    /// The size in bytes of the due messages that all drains have in flight.
+    pub(super) draining_bytes: AtomicUsize,
 }
 
 impl_feature!(Pending);
@@ -23,6 +25,7 @@ impl Pending {
         Pending {
             disk_limit: AtomicU64::new(u64::MAX),
             in_flight: Arc::default(),
+            draining_bytes: AtomicUsize::new(0),
             context,
             clients,
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 
 use super::Pending;
-use super::delivery::{self, PIPELINE, POLL_INTERVAL};
+use super::delivery::{self, Drain, PIPELINE, POLL_INTERVAL};
 use super::unprocessed::{TimerAction, Unprocessed};
 use super::{cancellation, copy_forward};
 use crate::api::{
@@ -32,6 +32,8 @@ pub(super) const ENDPOINTS: &[Endpoint<Pending>] =
 
 /// Upper bound in milliseconds on the difference between two leaders' estimates of log time.
 const CLOCK_SKEW_MAX_MS: i64 = 3_000;
+/// The number of due timers of one kind that a step lists.
+const LISTED_MAX: usize = 16 * PIPELINE.messages_max;
 
 /// Delivers timer messages when they are due.
 pub(super) const SCHEDULE: Schedule<Pending, Unprocessed> = Schedule {
@@ -41,7 +43,7 @@ pub(super) const SCHEDULE: Schedule<Pending, Unprocessed> = Schedule {
     step: |node, cancellations| Box::pin(deliver_due(node, cancellations)),
 };
 
-/// Delivers one batch of due timer messages. Returns `true` if more messages may be due.
+/// Delivers the earliest due timer messages. Returns `true` if more messages may be due.
 async fn deliver_due(
     node: &Proposing<Pending>,
     cancellations: &mut Unprocessed,
@@ -52,7 +54,7 @@ async fn deliver_due(
     // A follower also scans, to advance its cursor. Otherwise, on becoming the leader, it would
     // first have to skip every timer delivered since it started.
     let leads = node.cluster.accepts(WriteKind::Messages);
-    let limit = if leads { PIPELINE.messages_max } else { 1 };
+    let limit = if leads { LISTED_MAX } else { 1 };
     let (log_time_ms, wall_time_ms) = (node.log_time_ms(), node.wall_time_ms());
     let due = node.blocking(move |store| -> Result<_, StoreError> {
         // This call only advances the cursor of the cancellations.
@@ -65,9 +67,33 @@ async fn deliver_due(
     if !leads || due.is_empty() {
         return Ok(false);
     }
-    let count = due.len();
-    let messages = delivery::read(node, TIMER_TOPIC, due).await?;
-    let actions = cancellations.decide(node, &messages).await?;
+    let mut drain = Drain::begin(node);
+    let mut rest = due.as_slice();
+    let mut has_writes = false;
+    while !rest.is_empty() && !drain.is_over() {
+        drain.wait_for_room().await?;
+        let offsets = &rest[..rest.len().min(PIPELINE.messages_max)];
+        let messages = delivery::read(node, TIMER_TOPIC, offsets.to_vec()).await?;
+        let writes = prepare(node, cancellations, &messages).await?;
+        if writes.is_empty() {
+            break;
+        }
+        has_writes = true;
+        rest = &rest[messages.len()..];
+        drain.push(writes);
+    }
+    drain.finish().await?;
+    // If all timers wait, an immediate next step would have the same timers.
+    Ok(has_writes && (due.len() >= limit || !rest.is_empty()))
+}
+
+/// Builds the writes that deliver or discard the due timer `messages`.
+async fn prepare(
+    node: &Pending,
+    cancellations: &mut Unprocessed,
+    messages: &[Bytes],
+) -> Result<Vec<Write>, Refusal> {
+    let actions = cancellations.decide(node, messages).await?;
     let mut writes = Vec::new();
     for (message, action) in messages.iter().zip(actions) {
         let timer = Record::stored(message);
@@ -82,10 +108,7 @@ async fn deliver_due(
             TimerAction::Wait => {}
         }
     }
-    // If all timers wait, an immediate next batch would have the same timers.
-    let has_writes = !writes.is_empty();
-    delivery::deliver(node, writes).await?;
-    Ok(has_writes && (count >= limit || messages.len() < count))
+    Ok(writes)
 }
 
 /// Builds the recall of a cancelled timer. Like a delivery, it needs only a majority: a replica

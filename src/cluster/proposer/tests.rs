@@ -11,6 +11,7 @@ struct FakeLog {
     refuse: Mutex<Option<LogRefusal>>,
     /// Makes proposals hang without being accepted or refused.
     stuck: Mutex<bool>,
+    round_trip: Mutex<Duration>,
     proposed: mpsc::UnboundedSender<Proposed>,
 }
 
@@ -41,6 +42,10 @@ impl Log for Arc<FakeLog> {
         });
         async move { Ok(outcome.boxed()) }.boxed()
     }
+
+    fn round_trip(&self) -> Duration {
+        *self.round_trip.lock()
+    }
 }
 
 struct Rig {
@@ -55,6 +60,7 @@ fn rig() -> Rig {
     let log = Arc::new(FakeLog {
         refuse: Mutex::new(None),
         stuck: Mutex::new(false),
+        round_trip: Mutex::default(),
         proposed: sender,
     });
     let tasks = Tasks::new(|reason| panic!("{reason}"));
@@ -218,8 +224,13 @@ async fn a_deadline_makes_a_proposed_write_unknown_and_refuses_a_queued_write() 
         taken.push(rig.next().await);
     }
     let gathering = rig.submit_until(in_ms(100), "gathering");
+    let neighbour = rig.submit("neighbour");
     assert!(matches!(proposed.await.unwrap(), Err(Refusal::Unknown(_))));
     assert!(matches!(gathering.await.unwrap(), Err(Refusal::Busy(_))));
+    assert!(matches!(
+        neighbour.await.unwrap(),
+        Err(Refusal::Unavailable(_))
+    ));
     taken.remove(0).complete.send(Ok(stored([7]))).unwrap();
     assert_eq!(offset_of(patient).await, 7, "a late entry still completes");
     assert!(
@@ -229,14 +240,36 @@ async fn a_deadline_makes_a_proposed_write_unknown_and_refuses_a_queued_write() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_entries_in_flight_follow_the_round_trip() {
+    for (round_trip_us, name_bytes, expected) in [
+        (0, 1, IN_FLIGHT_MAX),
+        (1900, 1, IN_FLIGHT_MAX),
+        (20_000, 1, 12),
+        (900_000, 1, 32),
+        (900_000, BATCH_BYTES, FULL_IN_FLIGHT_MAX),
+    ] {
+        let rig = rig();
+        *rig.log.round_trip.lock() = Duration::from_micros(round_trip_us);
+        for _ in 0..40 {
+            drop(rig.submit(&"x".repeat(name_bytes)));
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(rig.proposed.len(), expected, "{round_trip_us} {name_bytes}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn writes_to_a_stuck_log_are_refused_at_their_deadline() {
     let mut rig = rig();
     *rig.log.stuck.lock() = true;
     let first = rig.submit_until(in_ms(50), "first");
     let second = rig.submit_until(in_ms(60), "second");
-    for receiver in [first, second] {
-        assert!(matches!(receiver.await.unwrap(), Err(Refusal::Busy(_))));
-    }
+    assert!(matches!(first.await.unwrap(), Err(Refusal::Busy(_))));
+    // The second write shares the batch, and has 10 ms left.
+    assert!(matches!(
+        second.await.unwrap(),
+        Err(Refusal::Unavailable(_))
+    ));
     *rig.log.stuck.lock() = false;
     let after = rig.submit("after");
     rig.next().await.complete.send(Ok(stored([3]))).unwrap();

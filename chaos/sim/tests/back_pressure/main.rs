@@ -1,6 +1,7 @@
 //! Sends that lack replicas or bandwidth must not hold up the writes of other connections.
 
 mod consumers;
+mod distance;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,0 +1,153 @@
+//! Latency and throughput between zones.
+
+use quorumlog_chaos::rng::Rng;
+use quorumlog_sim::host::tcp::Zones;
+
+use super::*;
+
+const BODY_BYTES: usize = 16 << 10;
+
+fn start_in_zones(round_trip_ms: u64, keys: &str) -> Testbed {
+    let mut group = start(keys);
+    let zones = Zones {
+        machines: 3,
+        delay_ms: round_trip_ms / 2,
+        jitter_ms: 0,
+        bytes_per_ms: 1_250_000,
+        queue_ms: 0,
+    };
+    let network = group.network();
+    network.set_zones(Some(zones));
+    // A connection keeps its shortest round trip.
+    for (one, other) in [(0, 1), (0, 2), (1, 2)] {
+        network.reset(one, other);
+    }
+    group.run_for(2000);
+    group
+}
+
+/// Returns the median latency of small sends that begin at random times.
+fn median_ms(group: &mut Testbed, per_second: usize) -> u128 {
+    const SENDS: usize = 300;
+    let (interface, address) = (group.clients(), group.address(LEADER));
+    let latencies = group.spawn(async move {
+        let connection = &connect(&interface, address).await.unwrap();
+        let mut rng = Rng::new(1);
+        let starts_ms = (0..SENDS).map(|_| rng.below(1000 * SENDS / per_second));
+        let timed = |start_ms| async move {
+            sleep(Duration::from_millis(start_ms as u64)).await;
+            let begun = Instant::now();
+            connection.call(send(100)).await.unwrap();
+            begun.elapsed().as_millis()
+        };
+        join_all(starts_ms.map(timed)).await
+    });
+    let mut latencies = group.join(&latencies);
+    latencies.sort_unstable();
+    latencies[SENDS / 2]
+}
+
+#[test]
+fn a_send_takes_one_round_trip_under_load() {
+    let mut group = start_in_zones(20, "");
+    let alone_ms = median_ms(&mut group, 20);
+    for per_second in [200, 1000] {
+        let loaded_ms = median_ms(&mut group, per_second);
+        assert!(
+            loaded_ms <= alone_ms + 2,
+            "{loaded_ms} ms at {per_second} sends per second, and {alone_ms} ms alone"
+        );
+    }
+}
+
+#[test]
+fn a_failover_fails_no_send_if_the_other_follower_lacks_entries() {
+    let mut group = start_in_zones(50, "");
+    let sends = paced(&mut group, FOLLOWER, 1000, 4, |_| send(8 << 10));
+    group.run_for(2500);
+    let (from, to) = (group.machine(LEADER), group.machine(OTHER_FOLLOWER));
+    group.network().reset(from, to);
+    group.kill(LEADER);
+    group.join(&sends).assert_acknowledged_within(1500);
+}
+
+/// The first sends of the stall fill the pipeline. The next batch expires shortly before its end.
+#[test]
+fn a_send_that_shares_its_batch_with_an_expired_send_is_repeated() {
+    let mut group = start("");
+    group.run_for(1000);
+    for follower in [FOLLOWER, OTHER_FOLLOWER] {
+        group.set_disk_time(follower, 2900);
+    }
+    paced(&mut group, LEADER, 20, 50, |_| send(100));
+    group.run_for(2300);
+    let late = paced(&mut group, LEADER, 10, 50, |_| send(100));
+    for follower in [FOLLOWER, OTHER_FOLLOWER] {
+        group.set_disk_time(follower, 0);
+    }
+    group.join(&late).assert_acknowledged_within(1000);
+}
+
+/// Starts a producer that keeps 8 MiB of pending messages in flight.
+fn flood(group: &mut Testbed, rounds: usize, property: (&'static str, &'static str)) -> Running {
+    spawn(group, LEADER, async move |client: &Client| {
+        let message = Message::new("t", 0, "key", vec![0; BODY_BYTES]);
+        let request = send_request(&message.with_property(property.0, property.1));
+        let repeat = |_| async {
+            for _ in 0..rounds {
+                client.request(request.clone()).await;
+            }
+        };
+        join_all((0..(8 << 20) / BODY_BYTES).map(repeat)).await;
+    })
+}
+
+/// Returns the times at which the topic grows beyond its first message, and by `count` messages.
+fn deliveries(group: &mut Testbed, count: usize) -> Rc<Cell<Option<[Instant; 2]>>> {
+    let (interface, address) = (group.clients(), group.address(LEADER));
+    group.spawn(async move {
+        let connection = connect(&interface, address).await.unwrap();
+        let reach = async |offset: usize| {
+            while connection.max_offset("t", 0).await.unwrap() < offset as i64 {}
+            Instant::now()
+        };
+        [reach(2).await, reach(1 + count).await]
+    })
+}
+
+const PENDING: [(&str, &str); 2] = [("TIMER_DELAY_SEC", "1"), ("DELAY", "1")];
+
+/// After three rounds the messages become due when the flood has ended, and with ten rounds during
+/// the flood.
+#[test]
+#[ignore = "is a long simulation"]
+fn due_messages_are_delivered_as_fast_as_they_were_accepted() {
+    for (property, rounds) in PENDING.into_iter().flat_map(|each| [(each, 3), (each, 10)]) {
+        let mut group = start_in_zones(50, "");
+        let count = rounds * (8 << 20) / BODY_BYTES;
+        let sends = flood(&mut group, rounds, property);
+        let delivered = deliveries(&mut group, count);
+        let sends = group.join(&sends);
+        assert_eq!(sends.acknowledged, count, "{sends:?}");
+        let [first, last] = group.join(&delivered);
+        let (accepted_ms, delivered_ms) = (sends.duration_ms, (last - first).as_millis());
+        assert!(
+            delivered_ms <= accepted_ms * 11 / 10,
+            "{count} of {property:?}: accepted in {accepted_ms} ms, delivered in {delivered_ms} ms"
+        );
+    }
+}
+
+/// Each pop is a commit, and the pops of one queue follow each other.
+#[test]
+fn a_queue_delivers_almost_one_full_pop_in_each_round_trip() {
+    let mut group = start_in_zones(20, "");
+    let acks = spawn(&mut group, LEADER, async |client: &Client| {
+        join_all((0..2000).map(|_| client.request(send(1)))).await;
+        let first = Frame::pop("g", "t", 1, Duration::from_secs(60));
+        client.request(first).await;
+        let rate = pop_rate(client, 1).await;
+        assert!(rate >= 1300, "{rate} messages per second");
+    });
+    group.join(&acks).assert_acknowledged_within(1000);
+}
