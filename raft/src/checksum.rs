@@ -62,11 +62,15 @@ impl Deref for Checksummed {
 ///
 /// `len` must be below 4 GiB. `crc32c::crc32c_combine` gives the same result, but costs as much as
 /// checksumming 150 to 300 KiB.
-fn shift_crc(mut crc: u32, len: usize) -> u32 {
-    for (bit, power) in BYTE_POWERS.into_iter().enumerate() {
-        if len >> bit & 1 == 1 {
-            crc = product(crc, power);
-        }
+fn shift_crc(crc: u32, len: usize) -> u32 {
+    // The processor's CRC instruction passes over a few zeros faster than one multiplication takes.
+    static ZEROS: [u8; 2048] = [0; 2048];
+    let few = len % ZEROS.len();
+    let mut crc = !crc32c::crc32c_append(!crc, &ZEROS[..few]);
+    let mut bits = len - few;
+    while bits != 0 {
+        crc = product(crc, BYTE_POWERS[bits.trailing_zeros() as usize]);
+        bits &= bits - 1;
     }
     crc
 }

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use quorumlog_chaos::wire::{Frame, Message, Pull, SendForm, SendOptions, Topic, batch_body};
 use quorumlog_raft::env::faulty::Op;
 use quorumlog_sim::clients::connect;
-use quorumlog_sim::host::scheduler::elapsed;
+use quorumlog_sim::host::scheduler::{elapsed, task_polls};
 use quorumlog_sim::host::simulation::Simulation;
 use quorumlog_sim::host::tcp::Interface;
 use quorumlog_sim::host::voter::{Host, clients_interface, leader};
@@ -270,7 +270,11 @@ fn cost_of_a_forwarded_write_with_twenty_producers() {
 struct Load {
     name: &'static str,
     requests: fn() -> Vec<Frame>,
+    /// The number of requests that are sent together.
+    in_flight: usize,
     allocations: f64,
+    /// The polls of the tasks of the nodes and of the client.
+    polls: f64,
     /// The count on x86-64, in the profile `test`.
     instructions: f64,
 }
@@ -280,24 +284,38 @@ const BATCH: usize = 32;
 const IN_FLIGHT: usize = 16;
 const GROWTH_MAX: f64 = 1.1;
 
-const LOADS: [Load; 3] = [
+const LOADS: [Load; 4] = [
     Load {
         name: "single sends",
         requests: singles,
+        in_flight: IN_FLIGHT,
+        polls: 3.8,
         allocations: 91.3,
         instructions: 203_300.0,
     },
     Load {
         name: "batches",
         requests: batches,
+        in_flight: IN_FLIGHT,
+        polls: 0.25,
         allocations: 5.4,
         instructions: 33_200.0,
     },
     Load {
         name: "pulls",
         requests: pulls,
+        in_flight: IN_FLIGHT,
+        polls: 0.12,
         allocations: 4.0,
         instructions: 8_470.0,
+    },
+    Load {
+        name: "sends that are alone",
+        requests: lone_sends,
+        in_flight: 1,
+        allocations: 256.6,
+        polls: 54.4,
+        instructions: 1_325_800.0,
     },
 ];
 
@@ -308,6 +326,11 @@ fn message(number: usize) -> Message {
 fn singles() -> Vec<Frame> {
     let request = |number| SendOptions::default().request(&message(number));
     (0..MESSAGES).map(request).collect()
+}
+
+fn lone_sends() -> Vec<Frame> {
+    let request = |number| SendOptions::default().request(&message(number));
+    (2 * MESSAGES..3 * MESSAGES).map(request).collect()
 }
 
 fn batches() -> Vec<Frame> {
@@ -327,14 +350,14 @@ fn pulls() -> Vec<Frame> {
 
 /// Callgrind counts the instructions of each call of this function.
 #[inline(never)]
-fn counted_load(group: &mut Group, requests: Vec<Frame>) {
+fn counted_load(group: &mut Group, requests: Vec<Frame>, in_flight: usize) {
     let from = clients_interface(&group.simulation);
     let target = group.target;
     run_client(&mut group.simulation, async move {
         let connection = connect(&from, target).await.unwrap();
         let mut requests = requests.into_iter();
         while requests.len() > 0 {
-            let together = requests.by_ref().take(IN_FLIGHT);
+            let together = requests.by_ref().take(in_flight);
             for response in join_all(together.map(|request| connection.call(request))).await {
                 response.unwrap();
             }
@@ -342,28 +365,28 @@ fn counted_load(group: &mut Group, requests: Vec<Frame>) {
     });
 }
 
-/// Prints the totals of [`LOADS`] for each message, and compares them with the recorded counts.
-fn assert_counts(unit: &str, totals: [u64; 3], recorded: fn(&Load) -> f64) {
+/// Prints the totals of [`LOADS`] for each message. Returns the costs that exceed their record.
+fn grown(unit: &str, totals: [u64; LOADS.len()], recorded: fn(&Load) -> f64) -> Vec<String> {
     let mut grown = Vec::new();
     for (load, total) in LOADS.iter().zip(totals) {
         let count = total as f64 / MESSAGES as f64;
         println!(
-            "{}: {count:.1} {unit} per message, recorded {}",
+            "{}: {count:.2} {unit} per message, recorded {}",
             load.name,
             recorded(load)
         );
         assert!(count > 0.0, "nothing was counted");
         if count >= GROWTH_MAX * recorded(load) {
-            grown.push(load.name);
+            grown.push(format!("{unit} of {}", load.name));
         }
     }
-    assert!(grown.is_empty(), "the {unit} have grown for {grown:?}");
+    grown
 }
 
 #[test]
 fn the_pulls_of_a_backlog_share_their_offset_commits() {
     let mut group = start(&plan(), Via::Leader, 1);
-    counted_load(&mut group, batches());
+    counted_load(&mut group, batches(), IN_FLIGHT);
     let before = totals(&group.hosts, &group.frames).syncs;
     let from = clients_interface(&group.simulation);
     run_client(&mut group.simulation, async move {
@@ -385,7 +408,7 @@ fn the_pulls_of_a_backlog_share_their_offset_commits() {
 }
 
 #[test]
-fn allocations_per_message() {
+fn allocations_and_polls_per_message() {
     let plan = Plan {
         deduplication: true,
         ..plan()
@@ -393,9 +416,18 @@ fn allocations_per_message() {
     let mut group = start(&plan, Via::Leader, 1);
     let totals = LOADS.map(|load| {
         let requests = (load.requests)();
-        allocation_counter::measure(|| counted_load(&mut group, requests)).count_total
+        let polls_before = task_polls();
+        let run = || counted_load(&mut group, requests, load.in_flight);
+        let allocations = allocation_counter::measure(run).count_total;
+        (allocations, task_polls() - polls_before)
     });
-    assert_counts("allocations", totals, |load| load.allocations);
+    let grown = [
+        grown("allocations", totals.map(|total| total.0), |load| {
+            load.allocations
+        }),
+        grown("task polls", totals.map(|total| total.1), |load| load.polls),
+    ];
+    assert_eq!(grown.concat(), [""; 0], "these costs have grown");
 }
 
 /// The largest costs that a real node does not have. None of these functions calls another.
@@ -425,15 +457,20 @@ fn instructions_per_message() {
         .env("GLIBC_TUNABLES", "glibc.cpu.hwcaps=-ERMS,-FSRM")
         .arg(format!("--callgrind-out-file={profile}"))
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "allocations_per_message", "--nocapture"])
+        .args([
+            "--exact",
+            "allocations_and_polls_per_message",
+            "--nocapture",
+        ])
         .status();
     assert!(status.expect("Valgrind is installed").success());
-    let totals = [1, 2, 3].map(|number| {
+    let totals = [1, 2, 3, 4].map(|number| {
         let text = std::fs::read_to_string(format!("{profile}.{number}")).unwrap();
         let total = text.lines().find_map(|line| line.strip_prefix("summary: "));
         total.unwrap().parse().unwrap()
     });
-    assert_counts("instructions", totals, |load| load.instructions);
+    let grown = grown("instructions", totals, |load| load.instructions);
+    assert_eq!(grown, [""; 0], "these costs have grown");
 }
 
 #[test]

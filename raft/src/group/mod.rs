@@ -377,19 +377,14 @@ impl Group {
         write_kind: WriteKind,
     ) -> Result<Proposal, ProposeError> {
         let inner = &self.inner;
-        inner
-            .gate(write_kind)
-            .inspect_err(|_| inner.last_open.invalidate())?;
         if payload.len() > MAX_PAYLOAD_BYTES {
             return Err(ProposeError::Refused(Refusal::TooLarge {
                 bytes: payload.len() as u64,
                 limit: MAX_PAYLOAD_BYTES as u64,
             }));
         }
-        let share = inner
-            .budget
-            .share(payload.len(), || inner.gate(write_kind))
-            .await?;
+        let share = inner.budget.share(payload.len(), || inner.gate(write_kind));
+        let share = share.await.inspect_err(|_| inner.last_open.invalidate())?;
         let (reply, result) = Reply::new(share);
         inner
             .raft

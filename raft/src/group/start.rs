@@ -142,8 +142,9 @@ async fn run(
     if let Mode::MasterSlave(claim) = mode {
         node.replica = Some(spawn_master_slave(&node, claim).await);
     }
+    let membership_changes = views.membership.subscribe();
     spawn_replication(&node, listener, views);
-    spawn_membership(&node, mode);
+    spawn_membership(&node, mode, membership_changes);
     if node.config.is_witness {
         spawn_witness(&node, boundaries);
     }
@@ -377,7 +378,7 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views
     tasks.spawn("purge", purge);
 }
 
-fn spawn_membership(node: &Inner, mode: Mode) {
+fn spawn_membership(node: &Inner, mode: Mode, changes: watch::Receiver<()>) {
     let Inner { tasks, config, .. } = node;
     let raft = &node.raft;
     let guard = &node.lost_data;
@@ -396,7 +397,7 @@ fn spawn_membership(node: &Inner, mode: Mode) {
     if !config.is_learner() && config.peers.len() > 1 {
         let compare = bootstrap::compare_config(node.links.clone(), config.clone());
         tasks.spawn_finite("comparison of configurations", compare);
-        let connect = bootstrap::connect_learners(raft.clone(), node.links.clone());
+        let connect = bootstrap::connect_learners(raft.clone(), node.links.clone(), changes);
         tasks.spawn_finite("links to learners", connect);
         tasks.spawn(
             "campaigns",
@@ -442,7 +443,7 @@ fn spawn_monitors(node: &Inner, fatal: Fatal) {
         let report = |peer, status| election.record_status(peer, status);
         connectivity.poll(|| election.poll_interval(), report).await;
     });
-    let dying = watchdog::wait(node.raft.clone(), node.log.fatal());
+    let dying = watchdog::wait(node.raft.clone(), node.view.clone(), node.log.fatal());
     let config = node.config.clone();
     let name = node.us.group.clone();
     let results = node.fencing.clone();

@@ -1,11 +1,15 @@
 //! Derives the node's [`View`] from openraft's metrics and publishes every change.
 
+use std::sync::Arc;
+
 use openraft::ServerState;
-use openraft::metrics::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::{RaftMetrics, RaftServerMetrics};
+use openraft::type_config::alias::{StoredMembershipOf, WatchReceiverOf};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::storage::entry::TypeConfig;
+use crate::storage::entry::{RaftVote, TypeConfig};
 use crate::storage::{AppliedAt, RaftNode};
 use crate::types::{EntryId, NodeId, NodeName, Role, View, candidate_of, epoch_of};
 
@@ -171,6 +175,8 @@ pub(crate) struct Views {
     pub core: watch::Sender<View>,
     /// The view of the application, for which a group that a witness leads has no leader.
     pub public: watch::Sender<View>,
+    /// Signals each change of the membership, also of an address.
+    pub membership: watch::Sender<()>,
     is_witness: bool,
 }
 
@@ -179,6 +185,7 @@ impl Views {
         Views {
             core: watch::Sender::new(unknown(node)),
             public: watch::Sender::new(unknown(node)),
+            membership: watch::Sender::default(),
             is_witness,
         }
     }
@@ -199,26 +206,69 @@ impl Views {
     }
 }
 
+/// The part of openraft's server metrics on which a view depends.
+#[derive(PartialEq)]
+struct Server {
+    state: ServerState,
+    vote: RaftVote,
+    leader: Option<NodeId>,
+    membership: Arc<StoredMembershipOf<TypeConfig>>,
+}
+
+impl Server {
+    fn of(metrics: &RaftServerMetrics<TypeConfig>) -> Server {
+        Server {
+            state: metrics.state,
+            vote: metrics.vote,
+            leader: metrics.current_leader,
+            membership: metrics.membership_config.clone(),
+        }
+    }
+
+    fn agrees_with(&self, all: &RaftMetrics<TypeConfig>) -> bool {
+        all.state == self.state
+            && all.vote == self.vote
+            && all.current_leader == self.leader
+            && all.membership_config == self.membership
+    }
+
+    /// Waits until `metrics` differ from `self`. Returns false if the Raft core has stopped.
+    async fn changes(&self, metrics: &mut ServerMetrics) -> bool {
+        while metrics.changed().await.is_ok() {
+            if Server::of(&metrics.borrow_and_update()) != *self {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+type ServerMetrics = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
+
 /// Keeps `views` up to date until the Raft core stops.
+///
+/// The server metrics of a follower change with each request of its leader. Other tasks therefore
+/// wait for `views`, and not for those metrics.
 pub(crate) async fn follow(
     raft: RaftNode,
     mut applied: watch::Receiver<AppliedAt>,
     mut leader_commit: watch::Receiver<Option<LeaderCommitIndex>>,
     views: Views,
 ) {
-    use openraft::async_runtime::watch::WatchReceiver;
     let mut all = raft.metrics();
     let mut server = raft.server_metrics();
+    let mut membership = None;
     loop {
-        let (role_state, consistent) = {
+        let (role_state, known, consistent) = {
             let server = server.borrow_and_update();
             let all = all.borrow_and_update();
-            let consistent = all.state == server.state
-                && all.vote == server.vote
-                && all.current_leader == server.current_leader
-                && all.membership_config == server.membership_config;
-            (RoleState::of(&all), consistent)
+            let known = Server::of(&server);
+            let consistent = known.agrees_with(&all);
+            (RoleState::of(&all), known, consistent)
         };
+        if membership.replace(known.membership.clone()).as_ref() != Some(&known.membership) {
+            views.membership.send_replace(());
+        }
         let at = applied.borrow_and_update().id;
         let first_commit = *leader_commit.borrow_and_update();
         views.publish(&role_state, ready(&role_state, at, first_commit));
@@ -226,7 +276,7 @@ pub(crate) async fn follow(
         // `all` changes on every iteration of the core, so wait for it only while it lags behind
         // `server`, which openraft publishes first.
         let ended = tokio::select! {
-            changed = server.changed() => changed.is_err(),
+            runs = known.changes(&mut server) => !runs,
             changed = all.changed(), if !consistent => changed.is_err(),
             changed = applied.changed(), if !done => changed.is_err(),
             changed = leader_commit.changed() => changed.is_err(),

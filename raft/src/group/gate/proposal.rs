@@ -76,23 +76,27 @@ impl Budget {
     }
 
     /// Reserves room for `payload` bytes within the limit on proposals in flight. Fails if this
-    /// node may no longer propose during or after the wait.
+    /// node may not propose before, during or after the wait.
     pub(crate) async fn share(
         &self,
         payload: usize,
         gate: impl Fn() -> Result<(), Refusal>,
     ) -> Result<OwnedSemaphorePermit, Refusal> {
         let bytes = u32::try_from(payload + ENTRY_BYTES).unwrap_or(BUDGET_BYTES);
-        let share = self.0.clone().acquire_many_owned(bytes.min(BUDGET_BYTES));
+        let bytes = bytes.min(BUDGET_BYTES);
+        // Another thread can close the gate and pass `all_done` after an earlier check. The
+        // proposal could then enter the log between the two entries of a new epoch.
+        let admit = |share| gate().map(|()| share);
+        if let Ok(share) = self.0.clone().try_acquire_many_owned(bytes) {
+            return admit(share);
+        }
+        let share = self.0.clone().acquire_many_owned(bytes);
         tokio::pin!(share);
         loop {
-            match timeout(GATE_EVERY, &mut share).await {
-                // Another thread can close the gate and pass `all_done` after the caller's check.
-                // The proposal could then enter the log between the two entries of a new epoch.
-                Ok(Ok(share)) => return gate().map(|()| share),
+            gate()?;
+            if let Ok(share) = timeout(GATE_EVERY, &mut share).await {
                 // The semaphore is never closed. If it were, nothing has been proposed yet.
-                Ok(Err(_)) => return Err(Refusal::Stopping),
-                Err(_) => gate()?,
+                return share.or(Err(Refusal::Stopping)).and_then(admit);
             }
         }
     }

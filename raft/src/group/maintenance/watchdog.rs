@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::storage::RaftNode;
+use crate::types::View;
 
 /// Callback that receives the reason for a node's fatal error. In production it exits the process;
 /// tests record the reason.
@@ -37,10 +38,14 @@ pub fn exit_process() -> OnFatal {
 }
 
 /// Waits for a fatal error and returns its description.
-pub(crate) async fn wait(raft: RaftNode, log: watch::Receiver<Option<String>>) -> String {
+pub(crate) async fn wait(
+    raft: RaftNode,
+    view: watch::Receiver<View>,
+    log: watch::Receiver<Option<String>>,
+) -> String {
     tokio::select! {
         reason = log_failed(log) => reason,
-        reason = core_ended(&raft) => reason,
+        reason = core_ended(&raft, view) => reason,
         reason = core_unresponsive(&raft) => reason,
         reason = machine_dead(&raft) => reason,
     }
@@ -55,11 +60,10 @@ async fn log_failed(mut log: watch::Receiver<Option<String>>) -> String {
     }
 }
 
-/// Waits until the Raft core's task has ended for any reason, which closes its channels.
-async fn core_ended(raft: &RaftNode) -> String {
+/// Waits until the Raft core's task has ended for any reason, which also ends the `view`.
+async fn core_ended(raft: &RaftNode, mut view: watch::Receiver<View>) -> String {
     use openraft::async_runtime::watch::WatchReceiver;
-    let mut server = raft.server_metrics();
-    while server.changed().await.is_ok() {}
+    while view.changed().await.is_ok() {}
     match &raft.metrics().borrow_watched().running_state {
         Err(fatal) => format!("the Raft core stopped: {fatal}"),
         Ok(()) => "the Raft core panicked".into(),

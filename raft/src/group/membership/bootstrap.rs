@@ -160,10 +160,14 @@ pub(crate) async fn connect_members(raft: &RaftNode, links: &Links) {
 ///
 /// The peer listener accepts connections only from nodes that this node has a link to, and the
 /// configuration lists only the voters. Without these links, this node would reject the learners.
-pub(crate) async fn connect_learners(raft: RaftNode, links: Links) {
-    let mut metrics = raft.server_metrics();
+pub(crate) async fn connect_learners(
+    raft: RaftNode,
+    links: Links,
+    mut changes: watch::Receiver<()>,
+) {
+    let metrics = raft.server_metrics();
     loop {
-        let stored = metrics.borrow_and_update().membership_config.clone();
+        let stored = metrics.borrow_watched().membership_config.clone();
         let voters: Vec<NodeId> = stored.membership().voter_ids().collect();
         for (node, peer) in stored.membership().nodes() {
             // Skip memberships from the master/slave period, whose addresses are outdated.
@@ -171,7 +175,7 @@ pub(crate) async fn connect_learners(raft: RaftNode, links: Links) {
                 links.set_peer_address(*node, &peer.address);
             }
         }
-        if metrics.changed().await.is_err() {
+        if changes.changed().await.is_err() {
             return;
         }
     }
