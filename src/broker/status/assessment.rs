@@ -66,9 +66,9 @@ fn has_other_state(one: &NodeReport, other: &NodeReport) -> bool {
     digests.find_map(|(index, digest)| Some(other.digests.get(index)? != digest)) == Some(true)
 }
 
-/// Returns whether a remote replica has no report, although it responds to the leader. On a full
+/// Returns whether a replica has no report, although it responds to the leader. On a full or lossy
 /// link, the request for the report waits behind entries.
-fn is_slow_remote(member: &Member, members: &[Member]) -> bool {
+fn is_slow(member: &Member, members: &[Member]) -> bool {
     let Some(leader) = leader(members).filter(|_| member.report.is_none()) else {
         return false;
     };
@@ -80,7 +80,9 @@ fn is_slow_remote(member: &Member, members: &[Member]) -> bool {
             .is_some_and(|ms| ms <= SLOW_RESPONSE_MS_MAX);
         // A replica that has just been killed has a recent response too, but no connection.
         let runs = leader.reaches.contains(name) || (is_recent && leader.callers.contains(name));
-        replica.is_remote && runs
+        // Within the site, a missing connection could also explain the missing report.
+        let is_reached = reports(members).all(|report| report.reaches.contains(name));
+        is_reached || (replica.is_remote && runs)
     })
 }
 
@@ -92,9 +94,7 @@ fn problem(member: &Member, members: &[Member]) -> Option<Problem> {
     }
     match member.reliable(leader) {
         Err(Impairment::Unreachable) if fork(member, members).is_some() => Some(Problem::Forked),
-        Err(Impairment::Unreachable) if is_slow_remote(member, members) => {
-            Some(Problem::ReportMissing)
-        }
+        Err(Impairment::Unreachable) if is_slow(member, members) => Some(Problem::ReportMissing),
         Err(Impairment::Unreachable) => Some(Problem::Unreachable),
         Err(Impairment::NoInodes) => Some(Problem::NoInodes),
         Err(Impairment::NoDiskSize) => Some(Problem::NoDiskSize),
@@ -120,7 +120,7 @@ fn missing_links(members: &[Member]) -> Vec<Reason> {
     let running = members
         .iter()
         // Late responses do not show whether a connection is missing.
-        .filter(|member| !is_slow_remote(member, members))
+        .filter(|member| !is_slow(member, members))
         .filter(|member| member.report.is_some() || is_seen(&member.name));
     let pairs = running
         .clone()

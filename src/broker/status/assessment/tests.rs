@@ -195,6 +195,19 @@ fn a_remote_replica_with_an_unknown_lag_time_is_judged_by_its_bytes() {
 }
 
 #[test]
+fn a_follower_that_responds_to_all_nodes_is_not_unreachable() {
+    for (reaching, expected) in [(0, true), (1, true), (2, false)] {
+        let mut members = group("Lf-");
+        for member in &mut members[..reaching] {
+            member.report.as_mut().unwrap().reaches.insert("n2".into());
+        }
+        let Health { state, summary, .. } = assess(&members);
+        assert_eq!(state, State::Degraded);
+        assert_eq!(summary.contains("n2 is unreachable"), expected, "{summary}");
+    }
+}
+
+#[test]
 fn a_remote_replica_that_responds_to_the_leader_is_not_unreachable() {
     // Columns: whether the leader reaches the replica, whether the replica has a connection to the
     // leader, the age of its last response in ms, and whether it is unreachable.

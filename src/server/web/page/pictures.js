@@ -34,12 +34,13 @@ function growth({ available_bytes, seconds_left }) {
   return [t("by {0}", bytes(available_bytes)), seconds_left != null && [", ", h("b.warn.toned", t("for {0}", span(1000 * seconds_left)))]];
 }
 
-// Returns whether `name` is a remote replica that responds to the leader. The health report applies
-// the same rule in `is_slow_remote`.
-function isRespondingRemote(name, group) {
+// Returns whether `name` is a replica that responds to the leader. The health report applies
+// the same rule in `is_slow`.
+function isSlow(name, group) {
   const leader = group.members.find(member => member.name === group.leader)?.report;
   const replica = leader?.replicas.find(replica => replica.name === name);
-  if (!replica?.is_remote) return false;
+  if (!replica) return false;
+  if (!replica.is_remote) return group.members.every(({ report }) => !report || report.reaches.includes(name));
   const isRecent = (replica.last_answer_ms ?? Infinity) <= SLOW_RESPONSE_MS_MAX;
   return leader.reaches.includes(name) || (isRecent && leader.callers.includes(name));
 }
@@ -51,9 +52,9 @@ function node({ name, broker_id, address, report, in_maintenance, is_witness }, 
   const card = (tone, role, ...more) =>
     h(`div.node.${tone}`, { id: name }, h("div.head", h("h3", title), h("span.chip", role)),
       h("p.note", address ?? (is_witness ? t("witness") : t("address unknown yet")), isPreferred && t(" · preferred leader"), in_maintenance && [" · ", h("b.warn.toned", t("in maintenance"))]), more);
-  if (!report && isRespondingRemote(name, group)) {
+  if (!report && isSlow(name, group)) {
     const text = t("The node responds to the leader but has sent no status in time.");
-    return card("warn", roleName("remote"), note(text));
+    return card("warn", t("slow"), note(text));
   }
   if (!report) return card("bad", t("unreachable"), note(t("The node is down, or {0} cannot reach it.", ownLabel(group))));
   const leads = name === group.leader;

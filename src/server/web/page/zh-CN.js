@@ -166,6 +166,7 @@ export default {
   "Refused: invalid or not permitted": "已拒绝：请求无效或没有权限",
   "Outcome unknown": "结果未知",
   "unreachable": "不可达",
+  "slow": "响应慢",
   "No durability setting has changed.": "持久性配置没有变更。",
   "Unknown: this node has not seen the group accept writes.":
     "未知：本节点尚未观察到副本组接受写入。",
