@@ -33,6 +33,7 @@ def pytest_addoption(parser):
     option("--binary", type=path, default=TARGET / "debug/quorumlog", help="the program to test")
     option("--older", type=path, help="the program of the previous release")
     option("--set", action="append", default=[], metavar="KEY=VALUE", help="a key of every node")
+    option("--link", action="append", default=[], metavar="KEY=VALUE", help="a key between zones")
     option("--clients", type=names, metavar="A,B", help="replaces the clients of a fault suite")
     option("--steps", type=names, metavar="A,B", help="replaces the steps of a fault suite")
     option("--rounds", type=int, help="replaces the number of kills or other repetitions")

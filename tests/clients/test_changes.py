@@ -27,9 +27,7 @@ class Changes(Site):
 
     def __init__(self, network, options):
         assert options.older, "name version 1.0.0 with --older"
-        super().__init__(
-            network, images.package(options.older, network.out, images.FIRST_RELEASE)
-        )
+        super().__init__(network, images.package(options.older, network.out, images.FIRST_RELEASE))
         self.packages = [self.package, images.package(options.binary, self.out)]
         self.execute(f"""PATH={self.package.with_suffix("")}/bin:$PATH
                          quorumlog init first {" ".join(NODES)} --group-address {GROUP_IP}

@@ -272,15 +272,8 @@ def join(address, client, topics, **options):
     return connection
 
 
-def send(address, topic, body=b"body", flags=0, queue=0, user=None, timeout=30, **properties):
-    """Sends a message, and returns the fields of the response."""
-    text = "".join(f"{name}\x01{value}\x02" for name, value in properties.items())
-    reply, _ = respond(
-        address,
-        SEND,
-        body,
-        timeout,
-        user=user,
+def send_fields(topic, flags=0, queue=0, **properties):
+    return dict(
         producerGroup="admin",
         topic=topic,
         queueId=queue,
@@ -289,8 +282,14 @@ def send(address, topic, body=b"body", flags=0, queue=0, user=None, timeout=30, 
         defaultTopic="TBW102",
         defaultTopicQueueNums=4,
         bornTimestamp=0,
-        properties=text,
+        properties="".join(f"{name}\x01{value}\x02" for name, value in properties.items()),
     )
+
+
+def send(address, topic, body=b"body", flags=0, queue=0, user=None, timeout=30, **properties):
+    """Sends a message, and returns the fields of the response."""
+    fields = send_fields(topic, flags, queue, **properties)
+    reply, _ = respond(address, SEND, body, timeout, user=user, **fields)
     return reply["extFields"]
 
 

@@ -208,9 +208,7 @@ def test_the_interface_is_created_again(routers):
 
 def test_the_file_replaces_that_of_the_first_release(booted, file):
     for router in booted:
-        router.restart_with(
-            run("git", "-C", ROOT, "show", f"{FIRST_RELEASE}:conf/{file}").stdout
-        )
+        router.restart_with(run("git", "-C", ROOT, "show", f"{FIRST_RELEASE}:conf/{file}").stdout)
     # The changelog starts with the machine whose address is the second of its interface.
     booted[0].stop_with_other_address()
     booted[0].add_own_address()
