@@ -1,4 +1,4 @@
-//! Tells load from a lack of replicas, for a request that has timed out or found no room.
+//! Distinguishes load from a lack of replicas, for a request that has timed out or met a limit.
 //!
 //! A timeout alone is no evidence of a missing replica, so the code that detects a timeout returns
 //! [`Refusal::Busy`]. [`diagnose`] turns it into [`Refusal::NoQuorum`] only if there is evidence.
@@ -12,7 +12,7 @@ use crate::api::Refusal;
 
 /// The state of the group when a request ends, as one node knows it.
 #[derive(Clone, Debug)]
-pub(super) struct Evidence {
+struct Evidence {
     /// The result of this node's gate for the smallest writes.
     gate: Result<(), LogRefusal>,
     /// Whether this node is connected to another node that leads, and receives its heartbeats.
@@ -22,8 +22,7 @@ pub(super) struct Evidence {
 }
 
 impl Evidence {
-    /// Collects the evidence for a request that has `arrived` at this node. Does no I/O.
-    pub fn collect(group: &Group, arrived: Instant) -> Evidence {
+    fn collect(group: &Group, arrived: Instant) -> Evidence {
         let (leader, led_since) = {
             let view = group.view();
             let view = view.borrow();
@@ -56,9 +55,14 @@ impl Evidence {
     }
 }
 
+/// Adds the cause to the `refusal` of a request that has `arrived` at this node. Does no I/O.
+pub(super) fn diagnose(group: &Group, refusal: Refusal, arrived: Instant) -> Refusal {
+    with_cause(refusal, &Evidence::collect(group, arrived))
+}
+
 /// Adds the cause to a refusal for load, or to an unknown result. Other refusals already name their
 /// cause. An unknown result stays unknown.
-pub(super) fn diagnose(refusal: Refusal, evidence: &Evidence) -> Refusal {
+fn with_cause(refusal: Refusal, evidence: &Evidence) -> Refusal {
     match (refusal, evidence.shortage()) {
         (Refusal::Busy(what), Some(cause)) => Refusal::NoQuorum(format!("{cause}, and {what}")),
         (Refusal::Unknown(what), Some(cause)) => Refusal::Unknown(format!("{cause}, and {what}")),
@@ -107,16 +111,16 @@ mod tests {
                 follows,
                 has_new_leader,
             };
-            match (diagnose(Refusal::Busy("late".into()), &evidence), cause) {
+            match (with_cause(Refusal::Busy("late".into()), &evidence), cause) {
                 (Refusal::Busy(why), None) => assert_eq!(why, "late"),
                 (Refusal::NoQuorum(why), Some(cause)) => assert!(why.contains(cause), "{why}"),
                 (other, _) => panic!("{evidence:?}: {other:?}"),
             }
-            let unknown = diagnose(Refusal::Unknown("late".into()), &evidence);
+            let unknown = with_cause(Refusal::Unknown("late".into()), &evidence);
             let expected = cause.unwrap_or("a majority responds");
             assert!(!unknown.is_definite() && unknown.to_string().contains(expected));
             let full = Refusal::ReplicasFull;
-            assert_eq!(diagnose(full.clone(), &evidence), full);
+            assert_eq!(with_cause(full.clone(), &evidence), full);
         }
     }
 }

@@ -44,7 +44,7 @@ use self::clock::Clock;
 use self::consistency::barrier::Barrier;
 pub(crate) use self::consistency::verdict::Freshness;
 use self::consistency::verdict::{Facts, Reason, Verdict};
-use self::diagnosis::{Evidence, diagnose};
+use self::diagnosis::diagnose;
 use self::endpoint::authorizer::Authorizer;
 use self::forwarding::Forwarding;
 use self::names::NodeNames;
@@ -190,7 +190,7 @@ impl Cluster {
         let stages = Arc::new(WriteStages::new(group.reader().timeline().clone()));
         let observed = group.clone();
         let stream = Stream::new(group.incarnation(), move |refusal, arrived| {
-            diagnose(refusal, &Evidence::collect(&observed, arrived))
+            diagnose(&observed, refusal, arrived)
         });
         let cluster = Cluster {
             proposer: Proposer::new(group.clone(), now_ms, policy, stages.clone(), tasks),
@@ -276,7 +276,7 @@ impl Cluster {
     /// Names the cause for which a request that has `arrived` at this node has timed out. See
     /// [`diagnose`].
     pub(crate) fn diagnose(&self, refusal: Refusal, arrived: Instant) -> Refusal {
-        diagnose(refusal, &Evidence::collect(&self.group, arrived))
+        diagnose(&self.group, refusal, arrived)
     }
 
     /// Returns this node's knowledge of the leader.

@@ -42,6 +42,11 @@ pub(crate) trait Driver {
         Ok(())
     }
 
+    /// Steps for at least `ms` milliseconds.
+    fn wait(&mut self, ms: u64) -> Verdict {
+        self.step_to(self.now_ms() + ms)
+    }
+
     /// Runs a client's `requests` as a process of the world's `scheduler`, and steps until they
     /// have ended.
     fn run_client<T: 'static>(

@@ -137,7 +137,7 @@ impl Inner {
         storing::check(view.voters.iter().map(|voter| match links.get(voter) {
             Some(link) => Voter::of(link, &self.log, view.term, input.lease),
             None if *voter == self.config.node => Voter::Stores,
-            None => Voter::Silent,
+            None => Voter::Unresponsive,
         }))
     }
 

@@ -219,9 +219,22 @@ async fn count_applied(outcomes: Outcomes) -> Result<usize, Refusal> {
 /// voters.
 pub(super) struct Drain<'a> {
     node: &'a Proposing<Pending>,
-    /// The size in bytes and the outcomes of each batch, oldest first.
-    batches: VecDeque<(usize, Outcomes)>,
+    /// The batches in flight, oldest first.
+    batches: VecDeque<Batch<'a>>,
     until: Instant,
+}
+
+/// A batch of a [`Drain`]. Its bytes count as draining until it is dropped.
+struct Batch<'a> {
+    node: &'a Pending,
+    bytes: usize,
+    outcomes: Outcomes,
+}
+
+impl Drop for Batch<'_> {
+    fn drop(&mut self) {
+        self.node.draining_bytes.fetch_sub(self.bytes, Relaxed);
+    }
 }
 
 impl Drain<'_> {
@@ -270,25 +283,22 @@ impl Drain<'_> {
         let bytes = deliveries.iter().map(size).sum();
         self.node.draining_bytes.fetch_add(bytes, Relaxed);
         let outcomes = propose(self.node, deliveries, Instant::now() + REPLY_WITHIN);
-        self.batches.push_back((bytes, outcomes));
+        self.batches.push_back(Batch {
+            node: self.node,
+            bytes,
+            outcomes,
+        });
     }
 
     async fn complete_oldest(&mut self) -> Result<(), Refusal> {
-        let (_, outcomes) = self.batches.front_mut().expect("a batch is in flight");
-        let outcomes = std::mem::take(outcomes);
-        let count = outcomes.len();
-        let applied = count_applied(outcomes).await;
-        self.release_oldest();
+        let mut batch = self.batches.pop_front().expect("a batch is in flight");
+        let count = batch.outcomes.len();
+        let applied = count_applied(std::mem::take(&mut batch.outcomes)).await;
         // After a delivery without an effect, those of the same delay level have none either.
         if applied != Ok(count) {
             self.until = Instant::now();
         }
         applied.map(drop)
-    }
-
-    fn release_oldest(&mut self) {
-        let bytes = self.batches.pop_front().map_or(0, |(bytes, _)| bytes);
-        self.node.draining_bytes.fetch_sub(bytes, Relaxed);
     }
 
     /// Waits for all batches.
@@ -301,14 +311,6 @@ impl Drain<'_> {
             self.complete_oldest().await?;
         }
         Ok(())
-    }
-}
-
-impl Drop for Drain<'_> {
-    fn drop(&mut self) {
-        while !self.batches.is_empty() {
-            self.release_oldest();
-        }
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) fn admit_write(
         }
         // A short lapse of the lease often means only a busy machine.
         LogRefusal::NoLease { since_ms, .. } => u128::from(since_ms) >= write_hold.as_millis(),
-        // The voter that is missing from the majority may be silent for only a moment.
+        // The voter that is missing from the majority may respond again in a moment.
         LogRefusal::ReplicasStalled | LogRefusal::ReplicasBehind => false,
         LogRefusal::DiskFull { .. }
         | LogRefusal::ReplicasFull

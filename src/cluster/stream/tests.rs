@@ -176,7 +176,7 @@ async fn a_connection_gets_half_of_the_window_for_large_outcomes() {
     let stream = stream();
     let _outcomes = [OUTCOME_BYTES_MAX + 1, 100, 1000].map(|bytes| command(&stream, 1, bytes));
     let pass = open(&stream);
-    // A fast path has room for the bytes of all these requests.
+    // A fast path admits the bytes of all these requests.
     let now = Instant::now();
     stream.state.lock().path.measure(1 << 20, now, now);
     assert_eq!([take(&stream), take(&stream)], [vec![(1, false)], vec![]]);

@@ -23,7 +23,7 @@ const NEAR_BYTES: u64 = 1 << 20;
 pub(crate) enum Voter {
     Stores,
     /// The voter has not responded for a lease.
-    Silent,
+    Unresponsive,
     /// The voter responds, but has stored none of the entries that wait for it.
     Stalled,
     /// The voter responds, but needs too long for the committed entries that it lacks.
@@ -36,7 +36,7 @@ impl Voter {
         let now = Instant::now();
         let grant = link.lease_grant(term);
         if grant.is_none_or(|grant| now >= grant.sent + lease) {
-            return Voter::Silent;
+            return Voter::Unresponsive;
         }
         if link.is_stalled(term) && !sabotage::on(Sabotage::StalledVoterCounts) {
             return Voter::Stalled;
@@ -55,8 +55,8 @@ impl Voter {
     }
 }
 
-/// Checks that a majority of the `voters` can store a new entry. If only silent voters are missing,
-/// the lease decides.
+/// Checks that a majority of the `voters` can store a new entry. If all missing voters are
+/// unresponsive, the lease decides.
 pub(crate) fn check(voters: impl ExactSizeIterator<Item = Voter>) -> Result<(), Refusal> {
     let mut missing = voters.len() / 2 + 1;
     let mut verdict = Ok(());
@@ -64,7 +64,7 @@ pub(crate) fn check(voters: impl ExactSizeIterator<Item = Voter>) -> Result<(), 
         match voter {
             Voter::Stores if missing == 1 => return Ok(()),
             Voter::Stores => missing -= 1,
-            Voter::Silent => {}
+            Voter::Unresponsive => {}
             Voter::Stalled => verdict = Err(Refusal::ReplicasStalled),
             Voter::Behind => verdict = verdict.and(Err(Refusal::ReplicasBehind)),
         }
@@ -83,13 +83,19 @@ mod tests {
             (&[Stores], Ok(())),
             (&[Stalled, Stores, Stores], Ok(())),
             (&[Stores, Behind, Stores], Ok(())),
-            (&[Stores, Silent, Silent], Ok(())),
-            (&[Stores, Silent, Behind], Err(Refusal::ReplicasBehind)),
-            (&[Stores, Stalled, Silent], Err(Refusal::ReplicasStalled)),
+            (&[Stores, Unresponsive, Unresponsive], Ok(())),
+            (
+                &[Stores, Unresponsive, Behind],
+                Err(Refusal::ReplicasBehind),
+            ),
+            (
+                &[Stores, Stalled, Unresponsive],
+                Err(Refusal::ReplicasStalled),
+            ),
             (&[Stores, Stalled, Behind], Err(Refusal::ReplicasStalled)),
             (&[Behind, Stalled, Stores, Stores, Stores], Ok(())),
             (
-                &[Stores, Stores, Silent, Silent, Behind],
+                &[Stores, Stores, Unresponsive, Unresponsive, Behind],
                 Err(Refusal::ReplicasBehind),
             ),
         ];

@@ -171,7 +171,7 @@ impl Client {
 
     /// Asks a replica that lacks the entry at `conflict` for the end of its log.
     ///
-    /// A response of format level 1 has no room for this hint. Without it, openraft bisects the
+    /// A response of format level 1 has no field for this hint. Without it, openraft bisects the
     /// whole log, and each step takes a round trip and a batch of entries. openraft verifies the
     /// hint with its next request, so a wrong hint costs only time.
     async fn hint(&self, conflict: u64) -> Option<ConflictHint<TypeConfig>> {

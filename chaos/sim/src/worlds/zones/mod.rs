@@ -1,7 +1,7 @@
 //! Simulation of a group whose nodes are in three zones, under more load than its links carry.
 //!
 //! One producer causes the load. A *bystander* at each node sends small messages, and its results
-//! show whether the group tells load from a failure. Most seeds add one fault.
+//! show whether the group distinguishes load from a failure. Most seeds add one fault.
 //!
 //! - [`Plan`] derives the distance, the load and the fault from the seed.
 //! - `world` runs the nodes and the fault.

@@ -122,10 +122,6 @@ impl World {
         check_digests(self.voters.running())
     }
 
-    fn wait(&mut self, ms: u64) -> Verdict {
-        self.step_to(self.now_ms() + ms)
-    }
-
     /// Runs the nodes until a client's `requests` have ended.
     fn ask<T: 'static>(
         &mut self,
