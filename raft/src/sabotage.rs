@@ -332,6 +332,20 @@ registry! {
     LocalRateUnknown = "local-rate-unknown";
     /// A leader bisects its whole log to find the end of a replica's log.
     ConflictBisected = "conflict-bisected";
+    /// A response on the spare connection counts although it comes from another process.
+    SpareOfTwin = "spare-of-twin";
+    /// A leader keeps sending entries to a replica that does not respond to earlier entries.
+    OverdueIgnored = "overdue-ignored";
+    /// A refill keeps its rate although it fills the leader's link.
+    RefillFillsLink = "refill-fills-link";
+    /// The entries in flight do not follow the round trip to a majority.
+    PipelineShallow = "pipeline-shallow";
+    /// Due messages have only one batch in flight.
+    DrainSerial = "drain-serial";
+    /// The wait behind earlier writes counts as a wait for a leader.
+    HoldFromArrival = "hold-from-arrival";
+    /// A write is refused because another write of its batch has timed out.
+    NeighbourRefused = "neighbour-refused";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

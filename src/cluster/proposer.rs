@@ -567,7 +567,7 @@ async fn drive(shared: Arc<Shared>) {
         let deadline = batch.first_deadline();
         let write_kind = batch.write_kind();
         let begun = Instant::now();
-        if begun >= measures_at {
+        if begun >= measures_at && !sabotage::on(Sabotage::PipelineShallow) {
             measures_at = begun + ROUND_TRIP_AGE_MAX;
             let entries = shared
                 .log
@@ -622,7 +622,9 @@ fn refuse_late(shared: &Shared) {
 
 fn refuse_as_late(writes: Vec<Queued>) {
     let now = Instant::now();
-    let (late, others) = writes.into_iter().partition(|write| write.deadline <= now);
+    let is_late =
+        |write: &Queued| write.deadline <= now || sabotage::on(Sabotage::NeighbourRefused);
+    let (late, others) = writes.into_iter().partition(is_late);
     let why = "the write timed out while it was queued behind uncommitted entries";
     fail(late, &Refusal::Busy(why.to_string()));
     let why = "an earlier write of the same batch timed out behind uncommitted entries";

@@ -480,7 +480,7 @@ impl Stream {
         let Some(slot) = slot else { return };
         let Some(write) = &mut slot.write else { return };
         let now = Instant::now();
-        if matches!(result, CopyResult::Applied(_)) {
+        if matches!(result, CopyResult::Applied(_)) && !sabotage::on(Sabotage::HoldFromArrival) {
             state.flowed = Some(now);
         }
         state.path.last_send.take_if(|_| write.is_send());

@@ -1,6 +1,7 @@
 //! Tests of links against sessions, over in-memory pipes and with a fake node.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,8 +20,8 @@ use super::client::network::Network;
 use super::wire::handshake;
 use super::*;
 use crate::begin::begin;
-use crate::env::Net;
 use crate::env::memory::MemoryNet;
+use crate::env::{Net, PeerListener, PeerStream};
 use crate::log::tests::support::{self, until};
 use crate::storage::entry::{
     AppendEntriesRequest, LogEntry, Payload, RaftVote, StreamAppendResult, TypeConfig, VoteRequest,
@@ -32,6 +33,8 @@ use crate::types::{EntryId, NodeId, Peer, WriteKind};
 /// denies pre-votes. It echoes calls, and delays `[b'w', n]` by `n` tenths of a second.
 struct FakeNode {
     open: watch::Receiver<bool>,
+    /// The delay of the response to the next heartbeat.
+    heartbeat_delay: Mutex<Option<Duration>>,
     streamed: AtomicUsize,
     lost: AtomicUsize,
     called: Mutex<Vec<Bytes>>,
@@ -55,7 +58,13 @@ impl Inbound for Shared {
     }
 
     fn append(&self, request: AppendEntriesRequest) -> Response<StreamAppendResult> {
-        Box::pin(async move { Ok(matched(&request)) })
+        let delay = self.0.heartbeat_delay.lock().unwrap().take();
+        Box::pin(async move {
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay).await;
+            }
+            Ok(matched(&request))
+        })
     }
 
     fn stream(
@@ -131,16 +140,39 @@ struct Pair {
     fake: Arc<FakeNode>,
     gate: watch::Sender<bool>,
     network: Network,
-    /// Term of node 1's last vote.
     server: tokio::task::JoinHandle<()>,
+}
+
+/// A network whose first connection leads to the address `two`, and all others to `later`.
+struct Redirected {
+    net: Arc<MemoryNet>,
+    later: &'static str,
+    connections: AtomicUsize,
+}
+
+impl Net for Redirected {
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
+        self.net.listen(address)
+    }
+
+    fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
+        let is_first = self.connections.fetch_add(1, Ordering::SeqCst) == 0;
+        self.net.connect(if is_first { "two" } else { self.later })
+    }
 }
 
 /// Returns node 1's network, connected to a fake node 2.
 async fn pair() -> Pair {
+    pair_with_spare_at("two").await
+}
+
+/// A second process of node 2 listens at the address `twin`.
+async fn pair_with_spare_at(address: &'static str) -> Pair {
     let net = Arc::new(MemoryNet::default());
     let (gate, open) = watch::channel(false);
     let fake = Arc::new(FakeNode {
         open,
+        heartbeat_delay: Mutex::default(),
         streamed: AtomicUsize::new(0),
         lost: AtomicUsize::new(0),
         called: Mutex::default(),
@@ -158,9 +190,24 @@ async fn pair() -> Pair {
     };
     let listener = net.listen("two").await.unwrap();
     let inbound = Arc::new(Shared(fake.clone()));
-    let links = |node| Links::start(&identity(node), &peers, net.clone());
-    let server = tokio::spawn(serve(listener, identity(2), links(2), inbound));
-    let links = links(1);
+    let links = || Links::start(&identity(2), &peers, net.clone());
+    let server = tokio::spawn(serve(listener, identity(2), links(), inbound.clone()));
+    let twin = Identity {
+        incarnation: 9,
+        ..identity(2)
+    };
+    tokio::spawn(serve(
+        net.listen("twin").await.unwrap(),
+        twin,
+        links(),
+        inbound,
+    ));
+    let redirected = Redirected {
+        net,
+        later: address,
+        connections: AtomicUsize::new(0),
+    };
+    let links = Links::start(&identity(1), &peers, Arc::new(redirected));
     links.get(2).unwrap().connected().await.unwrap();
     let log = support::open(&crate::env::faulty::FaultyFiles::new(1), 1000).unwrap();
     Pair {
@@ -260,6 +307,73 @@ async fn heartbeats_and_votes_pass_while_appends_are_stuck() {
         !voted.unwrap().vote_granted,
         "a pre-vote must be sent as a pre-vote"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_path_of_unknown_rate_gets_only_the_initial_window() {
+    let mut pair = pair().await;
+    let mut client = bulk_client(&mut pair).await;
+    let requests = stream::iter((0..64).map(|index| request(index, 100 << 10)));
+    let mut answers = client.stream_append(requests, option()).await.unwrap();
+    let waiting = tokio::time::timeout(Duration::from_millis(500), answers.next()).await;
+    assert!(waiting.is_err());
+    let streamed = pair.fake.streamed.load(Ordering::SeqCst);
+    assert_eq!(streamed, 3, "requests in flight");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_heartbeat_is_repeated_only_at_the_same_process() {
+    for (address, expected_ms) in [("two", 10), ("twin", 200)] {
+        let mut pair = pair_with_spare_at(address).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        *pair.fake.heartbeat_delay.lock().unwrap() = Some(Duration::from_millis(200));
+        let mut heart = pair.network.new_heartbeat_client(2, &Peer::default()).await;
+        let mut beat = request(0, 0);
+        beat.entries.clear();
+        let begun = tokio::time::Instant::now();
+        let option = RPCOption::new(Duration::from_secs(5));
+        heart.append_entries(beat, option).await.unwrap().unwrap();
+        assert_eq!(
+            begun.elapsed().as_millis(),
+            expected_ms,
+            "spare at {address}"
+        );
+    }
+}
+
+/// The replica still reads each request, as it does with a stuck disk.
+#[tokio::test(start_paused = true)]
+async fn later_requests_do_not_keep_a_stream_without_responses_open() {
+    let mut pair = pair().await;
+    let mut client = bulk_client(&mut pair).await;
+    let requests = stream::iter(0..).then(|index| async move {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        request(index, 10)
+    });
+    let requests = Box::pin(requests);
+    let mut answers = client.stream_append(requests, option()).await.unwrap();
+    let answer = tokio::time::timeout(Duration::from_secs(5), answers.next()).await;
+    assert!(answer.expect("the stream fails").unwrap().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_exceeds_the_window_is_split_unless_it_is_a_probe() {
+    for (is_probe, first_matched) in [(false, 0), (true, 3)] {
+        let mut pair = pair().await;
+        pair.gate.send_replace(true);
+        let mut large = request(0, 100 << 10);
+        for index in 1..4 {
+            let mut entry = request(index, 100 << 10).entries.remove(0);
+            entry.position = large.entries.last().unwrap().end();
+            large.entries.push(entry);
+        }
+        let rest = stream::pending().take(usize::from(!is_probe));
+        let requests = stream::iter([large]).chain(rest);
+        let mut client = bulk_client(&mut pair).await;
+        let mut answers = client.stream_append(requests, option()).await.unwrap();
+        let matched = answers.next().await.unwrap().unwrap().unwrap();
+        assert_eq!(matched.unwrap().index(), first_matched);
+    }
 }
 
 async fn bulk_client(pair: &mut Pair) -> <Network as RaftNetworkFactory<TypeConfig>>::Network {
@@ -419,6 +533,7 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
         address: String::new(),
     };
     let fake = Arc::new(FakeNode {
+        heartbeat_delay: Mutex::default(),
         open: watch::channel(false).1,
         streamed: AtomicUsize::new(0),
         lost: AtomicUsize::new(0),

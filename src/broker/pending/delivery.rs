@@ -274,7 +274,7 @@ impl Drain<'_> {
         } else {
             0
         };
-        draining + PIPELINE.bytes_max / 2 > others.max(least)
+        draining + PIPELINE.bytes_max / 2 > others.max(least) || sabotage::on(Sabotage::DrainSerial)
     }
 
     /// Proposes one batch of deliveries in order.

@@ -213,7 +213,7 @@ async fn the_wait_behind_earlier_writes_does_not_use_up_the_hold() {
     for is_refused in [false, true] {
         advance(HOLD / 2).await;
         stream.expire(Instant::now(), Some(&stall));
-        assert_eq!(second.try_recv().is_ok(), is_refused);
+        assert_eq!(second.try_recv().is_ok(), is_refused, "the end of the hold");
     }
 }
 

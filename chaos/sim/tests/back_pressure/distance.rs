@@ -7,17 +7,25 @@ use super::*;
 
 const BODY_BYTES: usize = 16 << 10;
 
-fn start_in_zones(round_trip_ms: u64, keys: &str) -> Testbed {
-    let mut group = start(keys);
-    let zones = Zones {
+fn wide_zones(round_trip_ms: u64) -> Zones {
+    Zones {
         machines: 3,
         delay_ms: round_trip_ms / 2,
         jitter_ms: 0,
         bytes_per_ms: 1_250_000,
         queue_ms: 0,
-    };
+    }
+}
+
+fn start_in(zones: Zones) -> Testbed {
+    let mut group = start("");
     let network = group.network();
     network.set_zones(Some(zones));
+    // The sockets buffer what the link carries in half a second.
+    network.set_buffers(Buffers {
+        bytes: zones.bytes_per_ms * 500,
+        short_write_percent: 0,
+    });
     // A connection keeps its shortest round trip.
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         network.reset(one, other);
@@ -49,7 +57,7 @@ fn median_ms(group: &mut Testbed, per_second: usize) -> u128 {
 
 #[test]
 fn a_send_takes_one_round_trip_under_load() {
-    let mut group = start_in_zones(20, "");
+    let mut group = start_in(wide_zones(20));
     let alone_ms = median_ms(&mut group, 20);
     for per_second in [200, 1000] {
         let loaded_ms = median_ms(&mut group, per_second);
@@ -62,7 +70,7 @@ fn a_send_takes_one_round_trip_under_load() {
 
 #[test]
 fn a_failover_fails_no_send_if_the_other_follower_lacks_entries() {
-    let mut group = start_in_zones(50, "");
+    let mut group = start_in(wide_zones(50));
     let sends = paced(&mut group, FOLLOWER, 1000, 4, |_| send(8 << 10));
     group.run_for(2500);
     let (from, to) = (group.machine(LEADER), group.machine(OTHER_FOLLOWER));
@@ -71,21 +79,22 @@ fn a_failover_fails_no_send_if_the_other_follower_lacks_entries() {
     group.join(&sends).assert_acknowledged_within(1500);
 }
 
-/// The first sends of the stall fill the pipeline. The next batch expires shortly before its end.
+/// A large message occupies the links for 3 s. The next send fills the pipeline, and the batch
+/// behind it expires shortly before the end of that time.
 #[test]
 fn a_send_that_shares_its_batch_with_an_expired_send_is_repeated() {
-    let mut group = start("");
-    group.run_for(1000);
-    for follower in [FOLLOWER, OTHER_FOLLOWER] {
-        group.set_disk_time(follower, 2900);
-    }
-    paced(&mut group, LEADER, 20, 50, |_| send(100));
+    let mut group = start_in(Zones {
+        bytes_per_ms: 2800,
+        ..wide_zones(2)
+    });
+    paced(&mut group, LEADER, 1, 0, |_| send(4 << 20));
+    group.run_for(100);
+    let early = paced(&mut group, LEADER, 4, 20, |_| send(100));
     group.run_for(2300);
-    let late = paced(&mut group, LEADER, 10, 50, |_| send(100));
-    for follower in [FOLLOWER, OTHER_FOLLOWER] {
-        group.set_disk_time(follower, 0);
-    }
+    let late = paced(&mut group, LEADER, 10, 20, |_| send(100));
     group.join(&late).assert_acknowledged_within(1000);
+    let early = group.join(&early);
+    assert!(early.refused > 0, "no batch has expired: {early:?}");
 }
 
 /// Starts a producer that keeps 8 MiB of pending messages in flight.
@@ -123,7 +132,7 @@ const PENDING: [(&str, &str); 2] = [("TIMER_DELAY_SEC", "1"), ("DELAY", "1")];
 #[ignore = "is a long simulation"]
 fn due_messages_are_delivered_as_fast_as_they_were_accepted() {
     for (property, rounds) in PENDING.into_iter().flat_map(|each| [(each, 3), (each, 10)]) {
-        let mut group = start_in_zones(50, "");
+        let mut group = start_in(wide_zones(50));
         let count = rounds * (8 << 20) / BODY_BYTES;
         let sends = flood(&mut group, rounds, property);
         let delivered = deliveries(&mut group, count);
@@ -141,7 +150,7 @@ fn due_messages_are_delivered_as_fast_as_they_were_accepted() {
 /// Each pop is a commit, and the pops of one queue follow each other.
 #[test]
 fn a_queue_delivers_almost_one_full_pop_in_each_round_trip() {
-    let mut group = start_in_zones(20, "");
+    let mut group = start_in(wide_zones(20));
     let acks = spawn(&mut group, LEADER, async |client: &Client| {
         join_all((0..2000).map(|_| client.request(send(1)))).await;
         let first = Frame::pop("g", "t", 1, Duration::from_secs(60));

@@ -212,7 +212,7 @@ where
         self.in_flight.front().is_none_or(|oldest| {
             self.in_flight.len() < APPEND_FRAMES
                 && self.bytes_in_flight < self.window.bytes()
-                && oldest.at.elapsed() < OVERDUE_AFTER
+                && (oldest.at.elapsed() < OVERDUE_AFTER || sabotage::on(Sabotage::OverdueIgnored))
         })
     }
 

@@ -288,7 +288,9 @@ impl Link {
         }
         // The response of another process, such as a copy of the peer, is no grant of this voter.
         let spare = self.signals.spare.lock().clone();
-        spare.filter(|spare| spare.incarnation == main.incarnation)
+        spare.filter(|spare| {
+            spare.incarnation == main.incarnation || sabotage::on(Sabotage::SpareOfTwin)
+        })
     }
 
     /// Returns whether the connected process stores none of the entries that this node sends as the

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::sabotage::{self, Sabotage};
+
 /// The initial rate. Slow commits alone lower the rate no further, because they can have other
 /// causes, such as distant voters.
 pub(super) const RATE_INITIAL: u64 = 32 << 20;
@@ -104,7 +106,7 @@ impl Pace {
             let since = self.previous.at.max(self.timed.at + COMMIT_TIME_MAX);
             self.overdue += now.at.saturating_duration_since(since);
         }
-        if now.queueing > QUEUEING_MAX {
+        if now.queueing > QUEUEING_MAX && !sabotage::on(Sabotage::RefillFillsLink) {
             self.queued += now.at - self.previous.at;
         }
         self.step_max = self.step_max.max(self.previous.lag.saturating_sub(now.lag));
