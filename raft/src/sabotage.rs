@@ -344,6 +344,8 @@ registry! {
     DrainSerial = "drain-serial";
     /// The wait behind earlier writes counts as a wait for a leader.
     HoldFromArrival = "hold-from-arrival";
+    /// The leader counts for the majority of a new write although its disk stores nothing.
+    OwnDiskCounts = "own-disk-counts";
     /// A write is refused because another write of its batch has timed out.
     NeighbourRefused = "neighbour-refused";
 }

@@ -274,8 +274,8 @@ pub enum Refusal {
     },
     /// A majority needs a voter that responds, but stores no entries.
     #[error(
-        "too few replicas store new entries, although they respond. Check the disks of the \
-         followers, and whether their links carry large packets"
+        "too few replicas store new entries, although they respond. Check the disks of all \
+         nodes, and whether their links carry large packets"
     )]
     ReplicasStalled,
     /// A majority needs a voter that is far behind.

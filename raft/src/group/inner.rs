@@ -16,7 +16,7 @@ use super::gate::admission::{self, GateInput, LastOpen};
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::{Budget, ProposeError};
 use super::gate::quorum::Quorum;
-use super::gate::storing::{self, Voter};
+use super::gate::storing::{self, OwnDisk, Voter};
 use super::leadership::connectivity::Connectivity;
 use super::leadership::transfer::Transfers;
 use super::maintenance::install::Install;
@@ -66,6 +66,7 @@ pub(super) struct Inner {
     pub public_view: watch::Receiver<View>,
     pub disk_space: Arc<DiskSpace>,
     pub last_open: LastOpen,
+    pub own_disk: OwnDisk,
     pub budget: Budget,
     pub stopping: Arc<AtomicBool>,
     /// Background tasks, aborted on shutdown or when the last handle is dropped. They must not hold
@@ -136,7 +137,7 @@ impl Inner {
         let links = self.links.all();
         storing::check(view.voters.iter().map(|voter| match links.get(voter) {
             Some(link) => Voter::of(link, &self.log, view.term, input.lease),
-            None if *voter == self.config.node => Voter::Stores,
+            None if *voter == self.config.node => self.own_disk.voter(&self.log),
             None => Voter::Unresponsive,
         }))
     }

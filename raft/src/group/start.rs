@@ -19,6 +19,7 @@ use super::election::witness::WitnessLeadership;
 use super::gate::admission::LastOpen;
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
+use super::gate::storing::OwnDisk;
 use super::inbound::RaftInbound;
 use super::inner::Inner;
 use super::leadership::connectivity::Connectivity;
@@ -302,6 +303,7 @@ async fn start_core(
         public_view: views.public.subscribe(),
         disk_space,
         last_open: LastOpen::new(),
+        own_disk: OwnDisk::default(),
         budget: Budget::new(),
         stopping: fatal.stopping.clone(),
         tasks: fatal.new_tasks(),

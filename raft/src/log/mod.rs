@@ -140,6 +140,16 @@ impl Log {
         self.shared.state.lock().durable
     }
 
+    /// Returns the position up to which this node counts as having stored the log: after the fsync,
+    /// or with `ASYNC_FLUSH` after the write.
+    pub fn stored_end(&self) -> Position {
+        let state = self.shared.state.lock();
+        match self.shared.options.flush {
+            FlushMode::Sync | FlushMode::Marked => state.durable_end,
+            FlushMode::Async { .. } => state.written,
+        }
+    }
+
     /// Returns the index of the last entry that is both committed and durable on this node.
     pub fn stored(&self) -> Option<u64> {
         let state = self.shared.state.lock();

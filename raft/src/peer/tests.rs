@@ -357,8 +357,8 @@ async fn later_requests_do_not_keep_a_stream_without_responses_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_exceeds_the_window_is_split_unless_it_is_a_probe() {
-    for (is_probe, first_matched) in [(false, 0), (true, 3)] {
+async fn a_request_that_exceeds_the_window_is_split_and_the_rest_of_a_probe_is_not_sent() {
+    for (is_probe, last_matched) in [(false, 3), (true, 0)] {
         let mut pair = pair().await;
         pair.gate.send_replace(true);
         let mut large = request(0, 100 << 10);
@@ -370,9 +370,11 @@ async fn a_request_that_exceeds_the_window_is_split_unless_it_is_a_probe() {
         let rest = stream::pending().take(usize::from(!is_probe));
         let requests = stream::iter([large]).chain(rest);
         let mut client = bulk_client(&mut pair).await;
-        let mut answers = client.stream_append(requests, option()).await.unwrap();
-        let matched = answers.next().await.unwrap().unwrap().unwrap();
-        assert_eq!(matched.unwrap().index(), first_matched);
+        let answers = client.stream_append(requests, option()).await.unwrap();
+        let answers = answers.take_until(tokio::time::sleep(Duration::from_secs(1)));
+        let indexes = answers.map(|answer| answer.unwrap().unwrap().unwrap().index());
+        let matched: Vec<u64> = indexes.collect().await;
+        assert_eq!((matched[0], matched.last()), (0, Some(&last_matched)));
     }
 }
 

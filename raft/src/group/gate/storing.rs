@@ -6,15 +6,20 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::env::DEAD_AFTER;
 use crate::log::Log;
 use crate::peer::Link;
 use crate::sabotage::{self, Sabotage};
-use crate::types::Refusal;
+use crate::types::{Position, Refusal};
 
 /// A voter that lacks committed entries counts if it can reach the end of the log in this time.
 const REACHES_WITHIN: Duration = Duration::from_secs(1);
+/// A connected voter counts until it has not responded for this time, or for a longer lease. On a
+/// full link, a voter that stores every entry can miss a short lease.
+const RESPONDS_WITHIN: Duration = Duration::from_secs(1);
 /// A voter that lags by at most this many bytes counts at any rate.
 const NEAR_BYTES: u64 = 1 << 20;
 
@@ -22,7 +27,7 @@ const NEAR_BYTES: u64 = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Voter {
     Stores,
-    /// The voter has not responded for a lease.
+    /// The voter has no connection, or has not responded for some time.
     Unresponsive,
     /// The voter responds, but has stored none of the entries that wait for it.
     Stalled,
@@ -35,7 +40,8 @@ impl Voter {
     pub fn of(link: &Link, log: &Log, term: u64, lease: Duration) -> Voter {
         let now = Instant::now();
         let grant = link.lease_grant(term);
-        if grant.is_none_or(|grant| now >= grant.sent + lease) {
+        let is_recent = grant.is_some_and(|grant| now < grant.sent + lease.max(RESPONDS_WITHIN));
+        if !is_recent || link.connected_at().is_none() {
             return Voter::Unresponsive;
         }
         if link.is_stalled(term) && !sabotage::on(Sabotage::StalledVoterCounts) {
@@ -51,6 +57,29 @@ impl Voter {
             Voter::Behind
         } else {
             Voter::Stores
+        }
+    }
+}
+
+/// The leader's own disk: the end of its stored entries, and the time since which later entries
+/// have waited.
+#[derive(Default)]
+pub(crate) struct OwnDisk(Mutex<Option<(Position, Instant)>>);
+
+impl OwnDisk {
+    /// Evaluates this node. A wait counts from the first call that observes it.
+    pub fn voter(&self, log: &Log) -> Voter {
+        let (stored, now) = (log.stored_end(), Instant::now());
+        let mut wait = self.0.lock();
+        wait.take_if(|(end, _)| *end != stored);
+        if stored >= log.end_position() {
+            *wait = None;
+            return Voter::Stores;
+        }
+        let (_, since) = wait.get_or_insert((stored, now));
+        match now >= *since + DEAD_AFTER && !sabotage::on(Sabotage::OwnDiskCounts) {
+            true => Voter::Stalled,
+            false => Voter::Stores,
         }
     }
 }

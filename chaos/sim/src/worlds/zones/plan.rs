@@ -32,6 +32,8 @@ pub(super) enum Fault {
     BlackHole { followers: usize },
     /// The disks of both followers complete no write.
     StuckDisks,
+    /// The disk of the leader completes no write, and one follower crashes.
+    StuckLeaderDisk,
     /// Both followers crash or lose power.
     MajorityLoss { is_silent: bool },
     /// One follower copies a long backlog, and the other follower crashes.
@@ -66,7 +68,10 @@ impl Plan {
             Some(Fault::Transfer),
             Some(Fault::BlackHole { followers: 1 }),
             Some(Fault::BlackHole { followers: 2 }),
-            Some(Fault::StuckDisks),
+            Some(match seed / 10 % 2 {
+                0 => Fault::StuckDisks,
+                _ => Fault::StuckLeaderDisk,
+            }),
             Some(Fault::MajorityLoss { is_silent }),
             Some(Fault::Refill),
         ];

@@ -218,13 +218,10 @@ impl World {
                 let sent = self.clients.sent.borrow();
                 rules::check_leader_works(&sent, settled_ms, self.voters.leader)
             }
-            Fault::StuckDisks => {
-                self.set_disk_time(followers, OUTAGE_MS);
-                self.wait(OUTAGE_MS / 2)?;
-                // The write that has begun keeps its time.
-                self.set_disk_time(followers, 0);
-                self.wait(OUTAGE_MS / 2)?;
-                rules::check_refusals(&self.clients.sent.borrow(), settled_ms)
+            Fault::StuckDisks => self.stall_disks(&followers),
+            Fault::StuckLeaderDisk => {
+                self.voters.nodes[followers[0]].take_down(Ending::Crash, u64::MAX);
+                self.stall_disks(&[leader])
             }
             Fault::MajorityLoss { is_silent } => {
                 let ending = match is_silent {
@@ -250,11 +247,16 @@ impl World {
         }
     }
 
-    fn set_disk_time(&self, nodes: [Machine; 2], ms: u64) {
-        let time = Duration::from_millis(ms);
-        for node in nodes {
-            self.voters.nodes[node].disk.set_pace(time, time);
+    fn stall_disks(&mut self, nodes: &[Machine]) -> Verdict {
+        let settled_ms = self.now_ms() + SETTLED_MS;
+        // The write that has begun keeps its time.
+        for time in [Duration::from_millis(OUTAGE_MS), Duration::ZERO] {
+            for node in nodes {
+                self.voters.nodes[*node].disk.set_pace(time, time);
+            }
+            self.wait(OUTAGE_MS / 2)?;
         }
+        rules::check_refusals(&self.clients.sent.borrow(), settled_ms)
     }
 
     fn crash_leader(&mut self) -> Verdict {
