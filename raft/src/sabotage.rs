@@ -346,6 +346,8 @@ registry! {
     HoldFromArrival = "hold-from-arrival";
     /// The leader counts for the majority of a new write although its disk stores nothing.
     OwnDiskCounts = "own-disk-counts";
+    /// The stream of the faster replica never leaves the leader's link to a replica that trails.
+    ReplicaOutpaced = "replica-outpaced";
     /// A write is refused because another write of its batch has timed out.
     NeighbourRefused = "neighbour-refused";
 }

@@ -19,7 +19,7 @@ from harness.groups import NO_DISK_LIMITS
 from harness.ledger import expect_none
 from harness.load import Producer, describe, latency, number_of, sending
 from harness.processes import run
-from harness.waiting import patiently
+from harness.waiting import matches, patiently
 from harness.zones import Link, Zones
 
 TOPIC = "orders"
@@ -126,6 +126,28 @@ def test_a_flood_on_a_narrow_link_harms_no_bystander(role, form):
     node = group.roles()[role]
     small, alarms = run_beside_a_bystander(group, node, flood(node))
     expect_none("flood", **alarms, **{"failed sends of the bystander": failed(small)})
+
+
+def test_a_flood_leaves_no_follower_behind(form):
+    """TCP shares the leader's link unevenly. The follower that has received more is killed."""
+    group = form(Link(rtt_ms=20, mbit=50))
+    leader, *followers = group.roles()
+    first_term = term(group)
+    bystander = steady(leader, SMALL, 50)
+    with sending(flood(leader), bystander):
+        time.sleep(20)
+        received = {node: received_mib(node) for node in followers}
+        print(f"the followers have received {list(received.values())} MiB")
+        max(followers, key=received.get).kill()
+        time.sleep(5)
+    describe("bystander", bystander.results)
+    elections = range(first_term, term(group))
+    expect_none("flood", elections=elections, **{"failed sends": failed(bystander.results)})
+
+
+def received_mib(node):
+    devices = node.machine.shell("cat /proc/net/dev")
+    return int(matches(devices, r"zone:\s*(\d+)")[1]) >> 20
 
 
 def test_a_large_send_causes_no_election(form):

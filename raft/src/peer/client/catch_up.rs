@@ -13,7 +13,9 @@ use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::fair_share::{self, NEAR_BYTES};
 use super::link::Link;
+use super::links::Links;
 use super::pace::{Pace, RATE_INITIAL, Sample};
 use crate::env::DEAD_AFTER;
 use crate::log::Log;
@@ -29,8 +31,6 @@ use crate::types::{AppliedMark, EntryId, NodeId, Position, is_remote};
 const PART_BYTES: usize = 128 << 10;
 /// Time within which a replica is expected to restart after receiving a snapshot.
 const RESTART_WAIT: Duration = Duration::from_secs(10);
-/// A replica that lags by fewer bytes than this is not rate-limited.
-const NEAR_BYTES: u64 = 32 << 20;
 /// The rate limit of a replica that is catching up is lifted after this long without a commit:
 /// either there are no writes to protect, or they are waiting for this replica.
 const COMMIT_IDLE_AFTER: Duration = Duration::from_millis(100);
@@ -135,10 +135,12 @@ impl CatchUp {
         left.filter(|_| estimated.elapsed() < DEAD_AFTER)
     }
 
-    /// Delays the `requests` on `link`, so that the lag shrinks no faster than its [`Pace`].
+    /// Delays the `requests` on `link`, so that the lag shrinks no faster than its [`Pace`], and
+    /// so that the other `links` get their share.
     pub(crate) fn limited<S>(
         self: Arc<CatchUp>,
         link: Arc<Link>,
+        links: Links,
         requests: S,
     ) -> impl Stream<Item = S::Item> + Send + Unpin
     where
@@ -146,15 +148,19 @@ impl CatchUp {
     {
         let limit = RateLimit::new(self.bytes_per_second, Instant::now());
         Box::pin(stream::unfold(
-            (self, link, requests, limit, None::<Pace>),
-            |(this, link, mut requests, mut limit, mut pace)| async move {
+            (self, link, links, requests, limit, None::<Pace>),
+            |(this, link, links, mut requests, mut limit, mut pace)| async move {
                 let request = requests.next().await?;
-                if let Some(last) = request.entries.last() {
-                    while !this.may_send(&link, last.end(), &mut limit, &mut pace) {
+                if let Some((first, last)) = request.entries.first().zip(request.entries.last()) {
+                    while !this.may_send(&link, &links, last.end(), &mut limit, &mut pace) {
                         sleep(Duration::from_millis(5)).await;
                     }
+                    let (term, bytes) = (request.vote.leader_id.term, last.end() - first.position);
+                    if let Some(pause) = fair_share::pause(&link, &links, term, bytes) {
+                        sleep(pause).await;
+                    }
                 }
-                Some((request, (this, link, requests, limit, pace)))
+                Some((request, (this, link, links, requests, limit, pace)))
             },
         ))
     }
@@ -164,6 +170,7 @@ impl CatchUp {
     fn may_send(
         &self,
         link: &Link,
+        links: &Links,
         end: Position,
         limit: &mut RateLimit,
         pace: &mut Option<Pace>,
@@ -177,7 +184,7 @@ impl CatchUp {
                 lag,
                 appended: ends.appended.map(|id| id.index),
                 committed: committed.map(|id| id.index),
-                queueing: link.queueing(),
+                queueing: fair_share::shared_queueing(link, links),
             };
             let pace = pace.get_or_insert_with(|| Pace::new(self.bytes_per_second, now));
             pace.observe(now);

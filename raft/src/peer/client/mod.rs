@@ -5,6 +5,7 @@ pub(crate) mod activity;
 pub(crate) mod append_stream;
 pub(crate) mod catch_up;
 pub(crate) mod conn;
+mod fair_share;
 pub(crate) mod lease_grant;
 pub(crate) mod link;
 pub(crate) mod links;

@@ -275,7 +275,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 let log = self.catch_up.log.clone();
                 let input = until_purged(input, move || log.purged().map(|id| id.index));
                 let client: &'s Client = self;
-                let input = self.catch_up.clone().limited(link.clone(), input);
+                let input = self
+                    .catch_up
+                    .clone()
+                    .limited(link.clone(), self.links.clone(), input);
                 let answers = append_stream::open(link, input);
                 let check =
                     move |answer: RpcResult<_>| async move { client.streamed(answer?).await };

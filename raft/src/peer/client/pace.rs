@@ -16,12 +16,12 @@ use crate::sabotage::{self, Sabotage};
 /// causes, such as distant voters.
 pub(super) const RATE_INITIAL: u64 = 32 << 20;
 const RATE_MIN: u64 = 8 << 20;
-/// If commits are slow and the network has a queue, the rate falls to this part of the highest
+/// If entries commit and the leader's link has a queue, the rate falls to this part of the highest
 /// gain. The result is at least [`NARROW_RATE_MIN`], and need not exceed [`RATE_MIN`].
 const NARROW_SHARE: f64 = 0.25;
 const NARROW_RATE_MIN: u64 = 1 << 20;
 /// The network has a queue if heartbeats wait for longer than this during a quarter of a period.
-const QUEUEING_MAX: Duration = Duration::from_millis(5);
+pub(super) const QUEUEING_MAX: Duration = Duration::from_millis(5);
 /// The time between two changes of the rate.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The factors by which the rate changes before the first congestion, afterwards, and at each
@@ -45,7 +45,7 @@ pub(super) struct Sample {
     /// The indexes of the leader's last entry, and of its last committed entry.
     pub appended: Option<u64>,
     pub committed: Option<u64>,
-    /// The time for which the latest heartbeat to the replica has waited in the network.
+    /// The time for which the latest heartbeats have waited at the leader's end of the network.
     pub queueing: Duration,
 }
 
@@ -118,7 +118,7 @@ impl Pace {
         let gain = (self.begun.lag as f64 - now.lag as f64) / elapsed.as_secs_f64();
         let error = self.step_max as f64 / elapsed.as_secs_f64();
         self.gain_max = self.gain_max.max(gain);
-        self.adjust(gain + error, elapsed);
+        self.adjust(gain + error, elapsed, now.committed > self.begun.committed);
         // The first period fills the buffers of the path, and overstates the gain.
         if self.periods > 0 {
             self.mean_gain += (gain - self.mean_gain) / f64::from(self.periods);
@@ -130,11 +130,12 @@ impl Pace {
         self.queued = Duration::ZERO;
     }
 
-    fn adjust(&mut self, gain: f64, period: Duration) {
+    fn adjust(&mut self, gain: f64, period: Duration, has_commits: bool) {
         let has_slow_commits = self.overdue > period / 2;
         let decreased = self.rate * DECREASE;
         let increased = self.rate * self.increase;
-        let rate = if has_slow_commits && self.queued > period / 4 {
+        // On a narrow link, the samples are too rare to show a slow commit.
+        let rate = if has_commits && self.queued > period / 4 {
             let share = self.gain_max * NARROW_SHARE;
             decreased.max(share.clamp(NARROW_RATE_MIN as f64, RATE_MIN as f64))
         } else if gain < self.rate * REACHED_MIN {
@@ -215,9 +216,7 @@ mod tests {
                 now.at += Duration::from_millis(1000 / TICKS_PER_SECOND);
                 now.lag -= rate / TICKS_PER_SECOND;
                 now.appended = now.appended.map(|index| index + 1);
-                now.committed = now
-                    .appended
-                    .map(|index| index - if has_queue { 10 } else { 1 });
+                now.committed = now.appended;
                 now.queueing = Duration::from_millis(if has_queue { 50 } else { 0 });
                 pace.observe(now);
             }
