@@ -348,6 +348,8 @@ registry! {
     OwnDiskCounts = "own-disk-counts";
     /// The stream of the faster replica never leaves the leader's link to a replica that trails.
     ReplicaOutpaced = "replica-outpaced";
+    /// A node keeps 1 MiB of writes in flight, however long its path needs for them.
+    NarrowPathOverfilled = "narrow-path-overfilled";
     /// A write is refused because another write of its batch has timed out.
     NeighbourRefused = "neighbour-refused";
 }

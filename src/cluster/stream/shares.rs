@@ -33,12 +33,16 @@ const COMMAND_WAIT: Duration = Duration::from_millis(500);
 /// A connection's commands keep their turn, and do not wait, until they exceed this many bytes
 /// without a pause. A consumer that leaves a queue sends such a burst before its successor commits.
 const BURST_BYTES: usize = 1 << 20;
-/// The bounds of the bytes in flight, and their value while the link's rate is unknown.
+/// The usual bounds of the bytes in flight, and their value while the link's rate is unknown.
 const IN_FLIGHT_MIN: usize = 1 << 20;
 const IN_FLIGHT_MAX: usize = 8 << 20;
 const IN_FLIGHT_INITIAL: usize = 2 << 20;
 /// The time in which the leader should be able to receive and commit the bytes in flight.
 const QUEUE_TIME: Duration = Duration::from_millis(300);
+/// A path that needs longer than this for [`IN_FLIGHT_MIN`] gets fewer bytes, down to the second
+/// limit. Its writes would otherwise expire in the log, and so would all writes behind them.
+const QUEUE_TIME_MAX: Duration = Duration::from_millis(600);
+const NARROW_IN_FLIGHT_MIN: usize = 128 << 10;
 /// The number of open calls from which a connection waits that already has writes in flight. Sends
 /// can wait for replicas, so they count separately from commands, as their bytes do.
 const SHARED_CALLS_MAX: usize = CALLS_PER_LINK / 4;
@@ -140,7 +144,7 @@ impl Path {
     /// result `now`.
     pub fn measure(&mut self, bytes: usize, sent: Instant, now: Instant) {
         // The time of a few bytes shows only the latency.
-        if bytes >= IN_FLIGHT_MIN / 2 {
+        if bytes >= self.budget(now).min(IN_FLIGHT_MIN) / 2 {
             self.sample_bytes = bytes;
             self.rate = Some((
                 bytes as f64 / (now - sent).as_secs_f64(),
@@ -155,12 +159,24 @@ impl Path {
         Some((rate * time.as_secs_f64()) as usize)
     }
 
-    pub fn has_room_for(&self, demand: &Demand, now: Instant) -> bool {
-        let budget = match self.bytes_within(QUEUE_TIME, now) {
+    /// Returns the bytes in flight from which further writes wait.
+    fn budget(&self, now: Instant) -> usize {
+        let within = |time| self.bytes_within(time, now);
+        match within(QUEUE_TIME).zip(within(QUEUE_TIME_MAX)) {
             _ if self.is_local && sabotage::on(Sabotage::LocalRateUnknown) => IN_FLIGHT_MAX,
-            Some(bytes) => bytes.clamp(IN_FLIGHT_MIN, IN_FLIGHT_MAX),
+            Some((usual, _)) if sabotage::on(Sabotage::NarrowPathOverfilled) => {
+                usual.clamp(IN_FLIGHT_MIN, IN_FLIGHT_MAX)
+            }
+            Some((usual, most)) => usual.clamp(
+                most.clamp(NARROW_IN_FLIGHT_MIN, IN_FLIGHT_MIN),
+                IN_FLIGHT_MAX,
+            ),
             None => IN_FLIGHT_INITIAL,
-        };
+        }
+    }
+
+    pub fn has_room_for(&self, demand: &Demand, now: Instant) -> bool {
+        let budget = self.budget(now);
         let calls = self.calls[usize::from(demand.is_send)];
         let own = demand.own;
         let has_bytes = demand.is_light() || demand.total.bytes_of(demand.is_send) < budget;

@@ -79,6 +79,26 @@ fn a_failover_fails_no_send_if_the_other_follower_lacks_entries() {
     group.join(&sends).assert_acknowledged_within(1500);
 }
 
+/// The leader's link carries 8 Mbit/s. The first sends of the flood expire in the log.
+#[test]
+fn a_flood_on_a_very_narrow_link_settles_into_definite_results() {
+    let mut group = start_in(Zones {
+        bytes_per_ms: 1000,
+        ..wide_zones(20)
+    });
+    spawn(&mut group, LEADER, async |client: &Client| {
+        let repeat = |_| async {
+            loop {
+                client.request(send(16 << 10)).await;
+            }
+        };
+        join_all((0..256).map(repeat)).await;
+    });
+    group.run_for(10_000);
+    let sends = paced(&mut group, LEADER, 100, 50, |_| send(100));
+    group.join(&sends).assert_acknowledged_within(1500);
+}
+
 /// A large message occupies the links for 3 s. The next send fills the pipeline, and the batch
 /// behind it expires shortly before the end of that time.
 #[test]
