@@ -55,11 +55,6 @@ pub trait ClientChannel: Send + Sync {
     /// Resolves when the connection is no longer backlogged, or is closed.
     fn drained(&self) -> BoxFuture<'_, ()>;
 
-    /// Resolves when the transport has written the copies that it has made of responses so far.
-    fn copies_written(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {})
-    }
-
     /// Returns `false` if the client is known to have no transactions in a producer group.
     fn answers_checks(&self, _producer_group: &str) -> bool {
         true

@@ -86,6 +86,16 @@ quorumlog_raft::tagged!(ClientResponse {
 });
 
 impl ClientResponse {
+    /// Returns whether this is an empty response to a poll, although messages remain.
+    pub fn is_deferred(&self) -> bool {
+        self.is_empty()
+            && match self {
+                ClientResponse::Pull(pull) => pull.next < pull.max,
+                ClientResponse::Pop(pop) => pop.remaining > 0,
+                _ => false,
+            }
+    }
+
     /// Returns whether this is the response to a poll that found no message.
     pub fn is_empty(&self) -> bool {
         match self {

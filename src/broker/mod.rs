@@ -128,7 +128,8 @@ pub(crate) fn start(
             parked: watch_parked,
             response_bytes: |node, request| match request.body.kind() {
                 RequestKind::Pull => Box::pin(pull::read::expected_bytes(&node.pull, request)),
-                _ => Box::pin(pop::expected_bytes(&node.pop, request)),
+                RequestKind::Pop => Box::pin(pop::expected_bytes(&node.pop, request)),
+                _ => Box::pin(async { None }),
             },
         },
         tasks,

@@ -126,7 +126,10 @@ impl Forwarding {
             Ok(call) => call,
             Err(too_large) => return Ok(Some((Err(too_large), self.monotonic_read_index()))),
         };
-        match self.call(node, call, left).await? {
+        // A poll that may not wait at `node` still has its remaining time for a slow link.
+        let end_of_poll = request.deadline + request.long_poll();
+        let spare = end_of_poll.duration_since(give_up.max(request.deadline));
+        match self.call(node, call, left + spare).await? {
             PeerAnswer::Served { applied, outcome } => Ok(Some((outcome, applied))),
             _ => Ok(None),
         }

@@ -18,6 +18,8 @@ const CLOCK_MARGIN: Duration = Duration::from_millis(100);
 /// The largest write that is proposed whatever its owner has queued, in bytes. The connections'
 /// flow control bounds the number of such writes.
 pub(super) const SMALL_WRITE_BYTES: usize = 16 * 1024;
+/// The most bytes of records for a forwarded poll that has waited at the leader.
+const WAITING_RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// A decoded request on its way through the router and a handler.
 #[derive(Clone)]
@@ -36,7 +38,8 @@ pub(crate) struct Request {
     pub forwarded_by: Option<NodeId>,
     /// The time at which this node received the request, or last resumed its long poll.
     pub arrived: Instant,
-    /// The time that a long poll has spent before `arrived`, here or at the forwarding peer.
+    /// The time that the request has spent before `arrived`: a send in the flow control of its
+    /// connection, and a long poll here or at the forwarding peer.
     pub waited: Duration,
     /// The time by which the response is due, not counting a long poll.
     pub deadline: Instant,
@@ -119,7 +122,7 @@ impl Request {
         self.body.long_poll().min(self.long_poll_max)
     }
 
-    /// Returns the time since the request arrived, including the earlier waits of a long poll.
+    /// Returns the time since the request arrived, including its earlier waits.
     pub fn age(&self) -> Duration {
         self.waited + self.arrived.elapsed()
     }
@@ -152,20 +155,30 @@ impl Request {
     }
 
     /// Returns an empty reservation for the records of the response.
-    pub fn response_memory(&self, limits: &Limits) -> Arc<ResponseMemory> {
-        Arc::new(match (&self.channel, self.forwarded_by) {
+    pub fn response_memory(&self, limits: &Limits) -> ResponseMemory {
+        match (&self.channel, self.forwarded_by) {
             (Some(client), _) => limits.buffers.response_to_client(client.id()),
-            (None, Some(peer)) => limits.buffers.response_to_peer(peer),
+            (None, Some(peer)) => limits.buffers.response_to_peer(peer, self.caller.owner()),
             (None, None) => ResponseMemory::default(),
-        })
+        }
     }
 
-    /// Waits for the bytes that `memory` lacks. Returns [`Refusal::Busy`] when the response is due.
-    pub async fn wait_for(&self, memory: &ResponseMemory) -> Result<(), Refusal> {
+    /// Returns the most bytes of records that the response may have once the request has waited
+    /// for messages. The peer that has forwarded a long poll has reserved no memory for it.
+    pub fn bytes_max_after_wait(&self) -> usize {
+        match self.forwarded_by {
+            Some(_) if !self.long_poll().is_zero() => WAITING_RESPONSE_BYTES_MAX,
+            _ => usize::MAX,
+        }
+    }
+
+    /// Waits until `memory` has `bytes`. Returns [`Refusal::Busy`] when the response is due.
+    pub async fn wait_for(&self, memory: &mut ResponseMemory, bytes: usize) -> Result<(), Refusal> {
         let give_up = self.deadline + self.long_poll() - 2 * RESPONSE_MARGIN;
         // The future is boxed to keep the future of an ordinary read small.
-        let waited = Box::pin(timeout_at(give_up, memory.wait(self.channel.as_deref()))).await;
-        let why = "the unread responses of consumers fill their part of maxClientBufferBytes";
+        let waited = Box::pin(timeout_at(give_up, memory.wait(bytes))).await;
+        let why = "unread responses fill the window of this connection, or their part of \
+                   maxClientBufferBytes";
         waited.map_err(|_| Refusal::Busy(why.into()))
     }
 

@@ -69,7 +69,7 @@ impl<N: Send + Sync> Router<N> {
             Ok(endpoint) => endpoint,
             Err(refusal) => return responder.respond(Err(refusal)),
         };
-        if endpoint.kind == RequestKind::Send && request.arrived.elapsed() >= SEND_WAIT_MAX {
+        if endpoint.kind == RequestKind::Send && request.age() >= SEND_WAIT_MAX {
             return responder.respond(Err(Refusal::Busy(format!(
                 "the write queue is full: the send has waited {SEND_WAIT_MAX:?} for earlier sends; \
                  keep fewer sends in flight"

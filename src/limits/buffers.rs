@@ -38,9 +38,9 @@ const LANE_ALLOWANCE_BYTES: u64 = 1024 * 1024;
 /// The most bytes of the limit that flow control divides among writes and large frames. More memory
 /// does not make the log faster: further writes would be refused instead of being slowed down.
 const FLOW_BYTES_MAX: u64 = 96 * 1024 * 1024;
-/// The most bytes of large responses for all clients.
+/// The most bytes of responses for all clients.
 const RESPONSE_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// The bytes of large responses for one peer.
+/// The bytes of responses for one peer.
 const PEER_RESPONSE_BYTES: usize = 9 * 1024 * 1024;
 /// The age in ms beyond which a holding no longer makes its connection more likely to be closed.
 const AGE_MAX_MS: u64 = 1000;
@@ -88,7 +88,7 @@ pub struct Buffers {
     send_queue: tokio::sync::Mutex<()>,
     send_ended: Notify,
     responses: Arc<Pool>,
-    peers: Mutex<BTreeMap<NodeId, Arc<Recipient>>>,
+    peers: Mutex<BTreeMap<NodeId, Arc<Pool>>>,
 }
 
 /// The flow control of all connections of one address.
@@ -99,7 +99,6 @@ struct AddressLane {
     /// strangers.
     large_frames: [Arc<Semaphore>; 2],
     writes: [LaneWrites; 2],
-    responses: Arc<Pool>,
 }
 
 /// The writes of one class from one address.
@@ -122,20 +121,7 @@ struct Holding {
     /// The time at which the holding last was empty or shrank, in ms after `Buffers::created`.
     since_ms: AtomicU64,
     evicted: SetOnce<()>,
-    recipient: Arc<Recipient>,
-}
-
-impl Holding {
-    /// Omits the responses that the client still has time to read. gRPC holds each of them twice.
-    fn unreserved_bytes(&self) -> u64 {
-        let reserved = 2 * self.recipient.reserved.load(Relaxed) as u64;
-        self.bytes.load(Relaxed).saturating_sub(reserved)
-    }
-}
-
-/// Returns the bytes of large responses for all clients. One address gets half of them.
-fn response_bytes(gauge: &Gauge) -> usize {
-    (gauge.limit / 4).min(RESPONSE_BYTES_MAX) as usize
+    recipient: Recipient,
 }
 
 /// The memory of one connection. Dropping the account releases it.
@@ -160,7 +146,7 @@ impl Buffers {
             lanes: Mutex::default(),
             send_queue: tokio::sync::Mutex::default(),
             send_ended: Notify::new(),
-            responses: Pool::new(response_bytes(&gauge)),
+            responses: Pool::new((gauge.limit / 4).min(RESPONSE_BYTES_MAX) as usize),
             peers: Mutex::default(),
             gauge,
         })
@@ -175,10 +161,7 @@ impl Buffers {
             bytes: AtomicU64::new(0),
             since_ms: AtomicU64::new(0),
             evicted: SetOnce::new(),
-            recipient: Arc::new(Recipient {
-                pools: vec![lane.responses.clone(), self.responses.clone()],
-                ..Recipient::default()
-            }),
+            recipient: Recipient::new(self.responses.clone(), owner, Some(id)),
         });
         self.holdings.lock().insert(id, holding.clone());
         Account {
@@ -198,7 +181,6 @@ impl Buffers {
                 connections: AtomicU64::new(0),
                 large_frames: [(); 2].map(|()| Arc::new(Semaphore::new(large_bytes as usize))),
                 writes: Default::default(),
-                responses: Pool::new(response_bytes(&self.gauge) / 2),
             })
         });
         lane.connections.fetch_add(1, Relaxed);
@@ -212,19 +194,17 @@ impl Buffers {
             .lock()
             .get(&id)
             .map(|holding| holding.recipient.clone());
-        ResponseMemory::new(recipient.unwrap_or_default())
+        ResponseMemory::new(recipient)
     }
 
-    /// Returns an empty reservation for a response to a read that `peer` has forwarded.
-    pub fn response_to_peer(&self, peer: NodeId) -> ResponseMemory {
+    /// Returns an empty reservation for a response to a read that `peer` has forwarded for `owner`.
+    /// The peer limits the responses of each connection.
+    pub fn response_to_peer(&self, peer: NodeId, owner: Owner) -> ResponseMemory {
         let mut peers = self.peers.lock();
-        let recipient = peers.entry(peer).or_insert_with(|| {
-            Arc::new(Recipient {
-                pools: vec![Pool::new(PEER_RESPONSE_BYTES)],
-                ..Recipient::default()
-            })
-        });
-        ResponseMemory::new(recipient.clone())
+        let pool = peers
+            .entry(peer)
+            .or_insert_with(|| Pool::new(PEER_RESPONSE_BYTES));
+        ResponseMemory::new(Some(Recipient::new(pool.clone(), owner, None)))
     }
 
     /// Returns whether the allowances of many addresses are about to fill the write queue.
@@ -252,11 +232,17 @@ impl Buffers {
     fn evict(&self) {
         let mut holdings = self.holdings.lock();
         let holder = |holding: &Holding| (holding.owner, holding.is_stranger.load(Relaxed));
+        // Omits the responses that a client still has time to read. gRPC holds each of them twice.
+        let leased = self.responses.leased_bytes();
+        let unleased = |id: &u64, holding: &Holding| {
+            let bytes = holding.bytes.load(Relaxed);
+            bytes.saturating_sub(2 * leased.get(id).unwrap_or(&0))
+        };
         let mut by_owner = BTreeMap::<_, u64>::new();
         let mut total = 0;
-        for holding in holdings.values() {
+        for (id, holding) in holdings.iter() {
             total += holding.bytes.load(Relaxed);
-            *by_owner.entry(holder(holding)).or_default() += holding.unreserved_bytes();
+            *by_owner.entry(holder(holding)).or_default() += unleased(id, holding);
         }
         // The gauge also counts connections that are closed already and still release memory.
         let is_over = total > self.gauge.limit;
@@ -265,14 +251,16 @@ impl Buffers {
             return;
         };
         let now_ms = self.now_ms();
-        let cost = |holding: &Holding| {
+        let cost = |id: &u64, holding: &Holding| {
             let age_ms = now_ms.saturating_sub(holding.since_ms.load(Relaxed));
-            holding.unreserved_bytes() * (1 + age_ms.min(AGE_MAX_MS))
+            unleased(id, holding) * (1 + age_ms.min(AGE_MAX_MS))
         };
         let own = holdings
             .iter()
             .filter(|(_, holding)| holder(holding) == largest);
-        let victim = own.max_by_key(|(_, held)| cost(held)).map(|(id, _)| *id);
+        let victim = own
+            .max_by_key(|(id, held)| cost(id, held))
+            .map(|(id, _)| *id);
         if let Some(victim) = victim.and_then(|id| holdings.remove(&id)) {
             let _is_first = victim.evicted.set(());
             self.gauge.reject(owner, held);

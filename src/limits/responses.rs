@@ -1,240 +1,405 @@
 //! Flow control for the records of pulls and pops: a read reserves their memory before it builds
-//! them, and waits if there is none.
+//! them, and keeps it until the client has read them.
 //!
-//! The reservation lasts until the client has read the response, or should have. The bytes then
-//! count only against `maxClientBufferBytes`, where a client that does not read loses its
-//! connection. A read passes the pool of its address first, so the addresses take turns in the pool
-//! of the node. It holds no memory while it waits for a message or for more memory.
+//! A reservation passes two limits, in this order:
+//!
+//! 1. The *window* of its connection. The reads of a slow client wait here, behind the client's own
+//!    responses, however many queues the client has.
+//! 2. The [`Pool`] of the node. A reservation must leave as many bytes free as its *claim*: its own
+//!    size, plus the bytes that its connection and its address already hold. Large holders thus
+//!    stop first, and leave memory for a client that reads promptly. This is the dynamic threshold
+//!    of Choudhury and Hahne for shared buffers.
+//!
+//! Small claims could overtake a large claim for ever, so one waiting read at a time is admitted in
+//! addition to the pool. The addresses take turns in that.
+//!
+//! A reservation in the pool of the clients is a lease. After the time in which the client should
+//! have read the response, the bytes count only against the window and `maxClientBufferBytes`. At
+//! that limit, a client that does not read loses its connection.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::select_all;
 use parking_lot::Mutex;
-use quorumlog_raft::tasks::detach;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
 
-use crate::api::ClientChannel;
+use crate::api::Owner;
 
 /// A response of up to this many bytes needs about as much memory as its long poll did.
-const UNRESERVED_BYTES_MAX: usize = 4 * 1024;
-/// Responses of up to this many bytes have their own queue, and a quarter as much memory. This is
-/// the default limit of a pull or a pop, which only a single large message exceeds.
-const SMALL_RESPONSE_BYTES_MAX: usize = 256 * 1024;
-/// The most bytes that a leader grants to a forwarded pop that has waited without a reservation.
-pub const WAITING_POP_BYTES_MAX: usize = 64 * 1024;
-/// The time in which a client must read any response.
-pub const READ_GRACE: Duration = Duration::from_secs(2);
-/// The client gets one more second for each such number of bytes that its connection has reserved.
+pub const UNRESERVED_BYTES_MAX: usize = 4 * 1024;
+/// The bytes of responses that one connection may hold. A larger response takes the whole window.
+const WINDOW_BYTES: usize = 1024 * 1024;
+/// A lease lasts for this time, and for the time to read the window or the response at this rate.
+const READ_GRACE: Duration = Duration::from_secs(2);
 const READ_BYTES_PER_SECOND: f64 = 2.0 * 1024.0 * 1024.0;
+/// The shortest time between two searches for expired leases.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The memory for the responses of a node, of one address, or of one peer.
-pub(super) struct Pool {
-    /// The size in bytes and the free bytes, for small and for large responses.
-    parts: [(usize, Arc<Semaphore>); 2],
-    waiters: AtomicUsize,
-    exhausted: Notify,
+/// The memory for the responses to all clients, or to one peer.
+pub(super) struct Pool(Mutex<State>);
+
+/// The number of a reservation, in the order of the requests.
+type Ticket = u64;
+
+struct State {
+    size: usize,
+    /// The bytes of all grants but the extra one.
+    used: usize,
+    /// The grant that is admitted in addition to the pool.
+    extra: Option<Ticket>,
+    grants: BTreeMap<Ticket, Grant>,
+    /// The granted bytes of each address that has any.
+    held: BTreeMap<Owner, usize>,
+    /// The queue of each address that has waiting reads.
+    queues: BTreeMap<Owner, Queue>,
+    last_ticket: Ticket,
+    next_expiry: Instant,
 }
 
-fn is_large(bytes: usize) -> bool {
-    bytes > SMALL_RESPONSE_BYTES_MAX
+/// A request for memory of a pool.
+#[derive(Clone, Copy)]
+struct Demand {
+    owner: Owner,
+    /// The id of the client's connection. The grants for a peer have none, and never expire.
+    connection: Option<u64>,
+    bytes: usize,
+    /// The sum of `bytes` and the earlier responses in the connection's window.
+    own_claim: usize,
+}
+
+struct Grant {
+    demand: Demand,
+    expires: Option<Instant>,
+}
+
+struct Queue {
+    /// The address with the lowest turn gets the next extra grant.
+    turn: Ticket,
+    /// The waiting reads, by `Demand::own_claim`.
+    waiters: BTreeMap<(usize, Ticket), (Demand, oneshot::Sender<()>)>,
+}
+
+impl State {
+    fn ticket(&mut self) -> Ticket {
+        self.last_ticket += 1;
+        self.last_ticket
+    }
+
+    fn claim(&self, demand: &Demand) -> usize {
+        let held = self.held.get(&demand.owner).copied().unwrap_or(0);
+        // The grant raises the claims of the address's other connections. Without the last term, it
+        // could leave nothing for the prompt client among them.
+        demand.own_claim + held + demand.bytes.min(held)
+    }
+
+    fn admits(&self, demand: &Demand) -> bool {
+        self.used + demand.bytes + self.claim(demand) <= self.size
+    }
+
+    fn grant(&mut self, ticket: Ticket, demand: Demand) {
+        if self.extra != Some(ticket) {
+            self.used += demand.bytes;
+        }
+        *self.held.entry(demand.owner).or_default() += demand.bytes;
+        let seconds = demand.bytes.max(WINDOW_BYTES) as f64 / READ_BYTES_PER_SECOND;
+        let lease = READ_GRACE + Duration::from_secs_f64(seconds);
+        let expires = demand.connection.map(|_| Instant::now() + lease);
+        self.grants.insert(ticket, Grant { demand, expires });
+    }
+
+    /// Ends the grant of `ticket`, if there is one.
+    fn revoke(&mut self, ticket: Ticket) {
+        let Some(Grant { demand, .. }) = self.grants.remove(&ticket) else {
+            return;
+        };
+        if self.extra.take_if(|extra| *extra == ticket).is_none() {
+            self.used -= demand.bytes;
+        }
+        let held = self.held.get_mut(&demand.owner);
+        let held = held.expect("a grant counts for its address");
+        *held -= demand.bytes;
+        if *held == 0 {
+            self.held.remove(&demand.owner);
+        }
+    }
+
+    /// Removes a read from its queue, if it waits.
+    fn dequeue(&mut self, ticket: Ticket, demand: &Demand) -> Option<oneshot::Sender<()>> {
+        let queue = self.queues.get_mut(&demand.owner)?;
+        let (_, granted) = queue.waiters.remove(&(demand.own_claim, ticket))?;
+        if queue.waiters.is_empty() {
+            self.queues.remove(&demand.owner);
+        }
+        Some(granted)
+    }
+
+    /// Admits as many waiting reads as possible.
+    fn admit_waiters(&mut self) {
+        while let Some((ticket, demand)) = self.smallest_claim().or_else(|| self.take_extra()) {
+            let granted = self.dequeue(ticket, &demand).expect("the read waits");
+            self.grant(ticket, demand);
+            // A cancelled read releases its grant itself.
+            let _ = granted.send(());
+        }
+    }
+
+    /// Returns the waiting read with the smallest claim among those that the pool admits.
+    fn smallest_claim(&self) -> Option<(Ticket, Demand)> {
+        let queues = self.queues.values();
+        queues
+            .filter_map(|queue| queue.waiters.first_key_value())
+            .map(|((_, ticket), (demand, _))| (*ticket, *demand))
+            .filter(|(_, demand)| self.admits(demand))
+            .min_by_key(|(ticket, demand)| (self.claim(demand), *ticket))
+    }
+
+    /// Assigns the extra grant, if it is free, to the oldest read of the next address.
+    fn take_extra(&mut self) -> Option<(Ticket, Demand)> {
+        if self.extra.is_some() {
+            return None;
+        }
+        let queue = self.queues.values_mut().min_by_key(|queue| queue.turn)?;
+        queue.turn = self.last_ticket + 1;
+        let waiters = queue.waiters.iter();
+        let ((_, ticket), (demand, _)) = waiters.min_by_key(|((_, ticket), _)| *ticket)?;
+        self.extra = Some(*ticket);
+        Some((*ticket, *demand))
+    }
+
+    /// Ends the expired leases. Returns the time at which another lease can expire.
+    fn expire(&mut self) -> Instant {
+        let now = Instant::now();
+        if now >= self.next_expiry {
+            let grants = self.grants.iter();
+            let (expired, valid): (Vec<_>, Vec<_>) = grants
+                .filter_map(|(ticket, grant)| Some((*ticket, grant.expires?)))
+                .partition(|(_, expires)| *expires <= now);
+            for (ticket, _) in expired {
+                self.revoke(ticket);
+            }
+            self.admit_waiters();
+            let times = valid.into_iter().map(|(_, expires)| expires);
+            let first = times.fold(now + READ_GRACE, Instant::min);
+            self.next_expiry = first.max(now + EXPIRY_INTERVAL);
+        }
+        self.next_expiry
+    }
 }
 
 impl Pool {
-    pub fn new(large_bytes: usize) -> Arc<Pool> {
-        let part = |bytes: usize| (bytes, Arc::new(Semaphore::new(bytes)));
-        Arc::new(Pool {
-            parts: [large_bytes / 4, large_bytes].map(part),
-            waiters: AtomicUsize::new(0),
-            exhausted: Notify::new(),
+    pub fn new(size: usize) -> Arc<Pool> {
+        Arc::new(Pool(Mutex::new(State {
+            size,
+            used: 0,
+            extra: None,
+            grants: BTreeMap::new(),
+            held: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            last_ticket: 0,
+            next_expiry: Instant::now(),
+        })))
+    }
+
+    /// Returns the bytes that each connection still has time to read, by the connection's id.
+    pub fn leased_bytes(&self) -> BTreeMap<u64, u64> {
+        let mut state = self.0.lock();
+        state.expire();
+        let mut leased = BTreeMap::new();
+        for Grant { demand, .. } in state.grants.values() {
+            if let Some(id) = demand.connection {
+                *leased.entry(id).or_default() += demand.bytes as u64;
+            }
+        }
+        leased
+    }
+
+    fn take_if(
+        self: &Arc<Self>,
+        demand: Demand,
+        is_permitted: fn(&State, &Demand) -> bool,
+    ) -> Option<Share> {
+        let mut state = self.0.lock();
+        is_permitted(&state, &demand).then(|| {
+            let ticket = state.ticket();
+            state.grant(ticket, demand);
+            self.share(ticket, demand)
         })
     }
 
-    /// A response that exceeds its part takes all of it.
-    fn part_for(&self, bytes: usize) -> (Arc<Semaphore>, u32) {
-        let (size, free) = &self.parts[usize::from(is_large(bytes))];
-        (free.clone(), bytes.min(*size) as u32)
-    }
-
-    fn try_take(&self, bytes: usize, held: usize) -> Option<OwnedSemaphorePermit> {
-        let (free, amount) = self.part_for(bytes);
-        free.try_acquire_many_owned(amount.saturating_sub(held as u32))
-            .ok()
-    }
-
-    async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
-        if let Some(permit) = self.try_take(bytes, 0) {
-            return permit;
+    async fn take(self: &Arc<Self>, demand: Demand) -> Share {
+        let (sender, mut granted) = oneshot::channel();
+        let share = {
+            let mut state = self.0.lock();
+            let ticket = state.ticket();
+            let queue = state.queues.entry(demand.owner).or_insert(Queue {
+                turn: ticket,
+                waiters: BTreeMap::new(),
+            });
+            let key = (demand.own_claim, ticket);
+            queue.waiters.insert(key, (demand, sender));
+            state.admit_waiters();
+            self.share(ticket, demand)
+        };
+        loop {
+            let next_expiry = self.0.lock().expire();
+            if timeout_at(next_expiry, &mut granted).await.is_ok() {
+                return share;
+            }
         }
-        self.waiters.fetch_add(1, SeqCst);
-        let _waits = scopeguard::guard((), |()| _ = self.waiters.fetch_sub(1, SeqCst));
-        self.exhausted.notify_waiters();
-        let (free, amount) = self.part_for(bytes);
-        let permit = free.acquire_many_owned(amount).await;
-        permit.expect("the semaphore stays open")
     }
 
-    async fn shortage(&self) {
-        let exhausted = self.exhausted.notified();
-        if self.waiters.load(SeqCst) == 0 {
-            exhausted.await;
+    fn share(self: &Arc<Self>, ticket: Ticket, demand: Demand) -> Share {
+        Share {
+            pool: self.clone(),
+            ticket,
+            demand,
         }
     }
 }
 
-/// The pools of one connection. Without pools, nothing is limited.
-#[derive(Default)]
+/// A grant of a pool, or a place in its queue. Dropping the share gives up either.
+struct Share {
+    pool: Arc<Pool>,
+    ticket: Ticket,
+    demand: Demand,
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        let mut state = self.pool.0.lock();
+        if state.dequeue(self.ticket, &self.demand).is_none() {
+            state.revoke(self.ticket);
+            state.admit_waiters();
+        }
+    }
+}
+
+/// The destination of responses: the connection of a client, or a client at a peer.
+#[derive(Clone)]
 pub(super) struct Recipient {
-    pub pools: Vec<Arc<Pool>>,
-    /// The bytes of the responses that the client still has time to read.
-    pub reserved: AtomicUsize,
+    pool: Arc<Pool>,
+    owner: Owner,
+    connection: Option<u64>,
+    /// The free bytes of the window.
+    window: Arc<Semaphore>,
 }
 
-/// The memory for the records of one response. The thread of a disk read shares it.
+impl Recipient {
+    /// Creates a recipient with a window of its own.
+    pub fn new(pool: Arc<Pool>, owner: Owner, connection: Option<u64>) -> Recipient {
+        Recipient {
+            pool,
+            owner,
+            connection,
+            window: Arc::new(Semaphore::new(WINDOW_BYTES)),
+        }
+    }
+
+    /// Describes a demand for `bytes`, which have already taken their part of the window.
+    fn demand(&self, bytes: usize) -> Demand {
+        Demand {
+            owner: self.owner,
+            connection: self.connection,
+            bytes,
+            own_claim: bytes.max(WINDOW_BYTES - self.window.available_permits()),
+        }
+    }
+}
+
+/// The memory for the records of one response. Dropping it releases the memory.
 #[derive(Default)]
 pub struct ResponseMemory {
-    recipient: Arc<Recipient>,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
+    /// Without a recipient, nothing is limited.
+    recipient: Option<Recipient>,
     bytes: usize,
-    permits: Vec<OwnedSemaphorePermit>,
-    /// The bytes that were not available at the last attempt.
-    lacking: Option<usize>,
+    shares: Vec<Share>,
+    window: Vec<OwnedSemaphorePermit>,
 }
 
 impl ResponseMemory {
-    pub(super) fn new(recipient: Arc<Recipient>) -> ResponseMemory {
+    pub(super) fn new(recipient: Option<Recipient>) -> ResponseMemory {
         ResponseMemory {
             recipient,
-            state: Mutex::default(),
+            ..ResponseMemory::default()
         }
     }
 
-    /// Returns the reserved bytes.
+    /// Returns the size of the largest response that needs no further memory.
     pub fn bytes(&self) -> usize {
-        self.state.lock().bytes
-    }
-
-    /// Returns whether the read must call [`ResponseMemory::wait`], and then begin again.
-    pub fn is_lacking(&self) -> bool {
-        self.state.lock().lacking.is_some()
+        self.bytes.max(UNRESERVED_BYTES_MAX)
     }
 
     /// Grows the reservation to `bytes` in total if that needs no wait, and returns whether it did.
-    pub fn try_grow(&self, bytes: usize) -> bool {
-        let mut state = self.state.lock();
-        if bytes <= state.bytes.max(UNRESERVED_BYTES_MAX) {
+    pub fn try_grow(&mut self, bytes: usize) -> bool {
+        if bytes <= self.bytes() {
             return true;
         }
-        let is_same_part = is_large(bytes) == is_large(state.bytes);
-        let held = if is_same_part { state.bytes } else { 0 };
-        let pools = self.recipient.pools.iter();
-        let taken: Option<Vec<_>> = pools.map(|pool| pool.try_take(bytes, held)).collect();
-        let Some(mut permits) = taken else {
-            state.lacking = Some(bytes);
-            return false;
-        };
-        for (permit, earlier) in permits.iter_mut().zip(state.permits.drain(..)) {
-            if Arc::ptr_eq(permit.semaphore(), earlier.semaphore()) {
-                permit.merge(earlier);
-            }
+        if let Some(recipient) = &self.recipient {
+            let permits = window_permits(bytes) - window_permits(self.bytes);
+            let Ok(window) = recipient.window.clone().try_acquire_many_owned(permits) else {
+                return false;
+            };
+            let demand = recipient.demand(bytes - self.bytes);
+            let Some(share) = recipient.pool.take_if(demand, State::admits) else {
+                return false;
+            };
+            self.window.push(window);
+            self.shares.push(share);
         }
-        *state = State {
-            bytes,
-            permits,
-            lacking: None,
-        };
+        self.bytes = bytes;
         true
     }
 
-    /// Begins another attempt with the same reservation.
-    pub fn clear_lack(&self) {
-        self.state.lock().lacking = None;
-    }
-
-    /// Releases the memory beyond `bytes`, and clears any lack.
-    pub fn shrink(&self, bytes: usize) {
-        let mut state = self.state.lock();
-        state.lacking = None;
-        state.bytes = state.bytes.min(bytes);
-        for permit in &mut state.permits {
-            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
+    /// Like [`ResponseMemory::try_grow`], for records that exist already and must not be dropped.
+    /// They may exceed the window, and the pool by half of its size.
+    pub fn try_overdraw(&mut self, bytes: usize) -> bool {
+        if self.try_grow(bytes) {
+            return true;
         }
-    }
-
-    /// Releases the reservation, and waits for the bytes that were lacking. Reads are served in
-    /// order, but only while their `client` reads its earlier responses.
-    pub async fn wait(&self, client: Option<&dyn ClientChannel>) {
-        let bytes = std::mem::take(&mut *self.state.lock()).lacking.unwrap_or(0);
-        loop {
-            if let Some(client) = client {
-                client.drained().await;
-            }
-            let mut permits = Vec::new();
-            for pool in &self.recipient.pools {
-                permits.push(pool.take(bytes).await);
-            }
-            if !client.is_some_and(ClientChannel::is_backlogged) {
-                *self.state.lock() = State {
-                    bytes,
-                    permits,
-                    lacking: None,
-                };
-                return;
-            }
-        }
-    }
-
-    /// Resolves when another read waits for memory of the same pools.
-    pub async fn shortage(&self) {
-        let pools = &self.recipient.pools;
-        if pools.is_empty() {
-            return std::future::pending().await;
-        }
-        select_all(pools.iter().map(|pool| Box::pin(pool.shortage()))).await;
-    }
-
-    /// Passes the reservation on to `records`, until they are dropped and written to `client`.
-    pub fn attach(&self, records: &mut Bytes, client: Option<&Arc<dyn ClientChannel>>) {
-        self.shrink(records.len());
-        let State { bytes, permits, .. } = std::mem::take(&mut *self.state.lock());
-        if bytes > UNRESERVED_BYTES_MAX {
-            let plain = std::mem::take(records);
-            *records = match client {
-                Some(client) => holding(plain, self.lend(bytes, permits, client.clone())),
-                None => holding(plain, permits),
-            };
-        }
-    }
-
-    #[expect(clippy::disallowed_methods, reason = "ends with one timer")]
-    fn lend(
-        &self,
-        bytes: usize,
-        permits: Vec<OwnedSemaphorePermit>,
-        client: Arc<dyn ClientChannel>,
-    ) -> oneshot::Sender<()> {
-        let recipient = self.recipient.clone();
-        let unread = recipient.reserved.fetch_add(bytes, SeqCst) + bytes;
-        let time = READ_GRACE + Duration::from_secs_f64(unread as f64 / READ_BYTES_PER_SECOND);
-        let (in_use, dropped) = oneshot::channel();
-        let written = async move {
-            let _ = dropped.await;
-            client.copies_written().await;
+        let fits = |pool: &State, demand: &Demand| pool.used + demand.bytes <= pool.size * 3 / 2;
+        let recipient = self.recipient.as_ref().expect("the memory is limited");
+        let demand = recipient.demand(bytes - self.bytes);
+        let Some(share) = recipient.pool.take_if(demand, fits) else {
+            return false;
         };
-        detach(async move {
-            let _ = timeout(time, written).await;
-            recipient.reserved.fetch_sub(bytes, SeqCst);
-            drop(permits);
-        });
-        in_use
+        self.shares.push(share);
+        self.bytes = bytes;
+        true
     }
+
+    /// Releases the reservation, and waits for `bytes`. The wait can be cancelled.
+    ///
+    /// Without the release, two reads could each hold memory that the other read waits for.
+    pub async fn wait(&mut self, bytes: usize) {
+        self.release();
+        if let Some(recipient) = &self.recipient {
+            let window = recipient.window.clone();
+            let window = window.acquire_many_owned(window_permits(bytes)).await;
+            let share = recipient.pool.take(recipient.demand(bytes)).await;
+            self.window.push(window.expect("a window stays open"));
+            self.shares.push(share);
+        }
+        self.bytes = bytes;
+    }
+
+    /// Releases the reservation.
+    pub fn release(&mut self) {
+        *self = ResponseMemory::new(self.recipient.take());
+    }
+
+    /// Passes the reservation on to `records`, until their last reference is dropped.
+    pub fn attach(self, records: &mut Bytes) {
+        if records.len() > UNRESERVED_BYTES_MAX {
+            *records = holding(std::mem::take(records), self);
+        }
+    }
+}
+
+fn window_permits(bytes: usize) -> u32 {
+    bytes.min(WINDOW_BYTES) as u32
 }
 
 struct Holding<T>(Bytes, T);
@@ -249,3 +414,6 @@ impl<T> AsRef<[u8]> for Holding<T> {
 pub fn holding(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
     Bytes::from_owner(Holding(bytes, guard))
 }
+
+#[cfg(test)]
+mod tests;

@@ -14,7 +14,6 @@ use futures_util::future::BoxFuture;
 use quorumlog_raft::env::{Env, Net, PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use crate::api::{Listener, Principal};
 use crate::broker::Node;
@@ -23,7 +22,7 @@ use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::protocol::codes::request::CONTROLLER_GET_METADATA_INFO;
 use crate::protocol::frame::{Frame, Reply};
-use crate::server::remoting::{Origin, dispatch};
+use crate::server::remoting::{Arrival, Origin, dispatch};
 use crate::server::witness::describe_controller;
 
 /// The maximum size of the request in bytes. It has no fields, and arrives in one packet.
@@ -69,7 +68,7 @@ impl ControllerPort {
             channel: None,
         };
         let (sender, reply) = oneshot::channel();
-        dispatch(&router, origin, request, Instant::now(), |reply| {
+        dispatch(&router, origin, request, Arrival::now(), |reply| {
             drop(sender.send(reply))
         });
         reply.await.ok()

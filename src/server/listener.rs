@@ -11,13 +11,13 @@ use quorumlog_raft::env::{self, ClientListener, ClientSocket, Ports};
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{Resource, getrlimit};
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::gateway::Gateway;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::connection::run_connection;
 use super::remoting::read::Handler;
-use super::remoting::{claim, dispatch};
+use super::remoting::{Arrival, claim, dispatch};
 use crate::api::{Listener, RequestKind};
 use crate::broker::Node;
 use crate::broker::connection_closed;
@@ -60,11 +60,11 @@ impl Handler for Routed {
         &self,
         client: &Arc<Client>,
         frame: Frame,
-        arrived: Instant,
+        arrival: Arrival,
         slot: ReplySlot,
     ) -> bool {
         let origin = client.origin(self.listener);
-        dispatch(&self.router, origin, frame, arrived, |reply| {
+        dispatch(&self.router, origin, frame, arrival, |reply| {
             slot.send(reply)
         })
     }

@@ -14,7 +14,7 @@ use super::gateway::Gateway;
 use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::read;
-use super::remoting::{Encoder, Origin};
+use super::remoting::{Arrival, Encoder, Origin};
 use crate::api::{Listener, Login, Outcome, RequestKind};
 use crate::broker::naming::{NameServer, Standalone, common_endpoints, expire_brokers};
 use crate::cluster::endpoint::authorizer::Authorizer;
@@ -68,7 +68,7 @@ impl Service {
         }
     }
 
-    fn answer(&self, origin: Origin, frame: Frame, arrived: Instant) -> Reply {
+    fn answer(&self, origin: Origin, frame: Frame, arrival: Arrival) -> Reply {
         let audited = match origin.audience(&self.endpoints, &frame) {
             Ok(Audience::Admin(_)) => Some(AdminRequest::of(origin.address, &frame, None)),
             Ok(_) => None,
@@ -77,7 +77,7 @@ impl Service {
         let encoder = Encoder::of(&frame.header);
         let code = frame.header.code;
         let client = origin.address;
-        let request = origin.request(frame, Login::Exempt, arrived);
+        let request = origin.request(frame, Login::Exempt, arrival);
         let outcome = request.and_then(|request| self.handle(&request));
         audit::finished(client, code, audited, &outcome);
         encoder.encode(outcome)
@@ -114,10 +114,10 @@ impl read::Handler for Service {
         &self,
         client: &Arc<Client>,
         frame: Frame,
-        arrived: Instant,
+        arrival: Arrival,
         slot: ReplySlot,
     ) -> bool {
-        slot.send(self.answer(client.origin(Listener::NameServer), frame, arrived));
+        slot.send(self.answer(client.origin(Listener::NameServer), frame, arrival));
         true
     }
 
@@ -162,7 +162,7 @@ mod tests {
         let frame = Frame::decode_whole(bytes.freeze()).unwrap();
         let identity = identified(1, peer.parse().unwrap(), None, &service.gateway);
         let client = Arc::new(Client::of(identity, &service.gateway.limits.buffers));
-        service.answer(client.origin(Listener::NameServer), frame, Instant::now())
+        service.answer(client.origin(Listener::NameServer), frame, Arrival::now())
     }
 
     #[test]

@@ -7,13 +7,12 @@ use std::sync::Arc;
 
 use quorumlog_raft::env::ClientListener;
 use quorumlog_raft::tasks::Spawner;
-use tokio::time::Instant;
 
 use super::gateway::Gateway;
 use super::listener::serve_with;
-use super::remoting::Encoder;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::read::Handler;
+use super::remoting::{Arrival, Encoder};
 use crate::api::{Cause, ClientResponse, Principal};
 use crate::broker::controller_metadata;
 use crate::broker::status::report;
@@ -69,7 +68,7 @@ impl Handler for StatusPort {
         }
     }
 
-    fn request(&self, client: &Arc<Client>, frame: Frame, _: Instant, slot: ReplySlot) -> bool {
+    fn request(&self, client: &Arc<Client>, frame: Frame, _: Arrival, slot: ReplySlot) -> bool {
         let encoder = Encoder::of(&frame.header);
         let is_admitted = matches!(self.claim(client, &frame), ClaimedIdentity::Exempt);
         if !is_admitted {

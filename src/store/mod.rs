@@ -62,7 +62,8 @@ pub(crate) use self::persist::files::read_file;
 pub use self::persist::files::replace_file;
 pub(crate) use self::read::Request as ReadRequest;
 pub(crate) use self::read::ages::SearchHint;
-pub use self::read::handle::{ReadLimits, ReadOutcome, Store, Wait};
+pub(crate) use self::read::handle::{Attempt, Need, Wait};
+pub use self::read::handle::{ReadLimits, ReadOutcome, Store};
 pub use self::read::key_lookup::{KeyQuery, KeySearch};
 pub use self::read::pending::DueTimer;
 pub use self::read::pops::DueRetries;
@@ -312,7 +313,7 @@ impl Store {
     }
 
     /// Reads the messages of a queue that match `filter`, starting at offset `from`. `store_host`
-    /// is written into the returned records.
+    /// is written into the returned records. May block on disk I/O.
     ///
     /// One call examines about 4,096 messages at most, or 1 MiB with an SQL92 filter. The caller
     /// continues from the returned `next` offset.
@@ -320,7 +321,6 @@ impl Store {
     /// # Errors
     ///
     /// Fails if the log or an index cannot be read, or if a record is damaged.
-    #[expect(clippy::too_many_arguments)]
     pub fn read(
         &self,
         topic: &str,
@@ -329,22 +329,22 @@ impl Store {
         limits: ReadLimits,
         filter: &Filter,
         store_host: SocketAddrV4,
-        wait: Wait,
     ) -> Result<ReadOutcome, StoreError> {
-        self.shared.read_queue(&read::Request {
+        let attempt = self.shared.read_queue(&read::Request {
             topic,
             queue,
             from,
             limits,
             filter,
             store_host,
-            wait,
-            admits: &|_| true,
-        })
+            wait: Wait::Yes,
+            allowance: usize::MAX,
+        })?;
+        Ok(attempt.expect("the read may block, and has unlimited memory"))
     }
 
-    /// Like [`Store::read`], within a limit of memory.
-    pub(crate) fn read_queue(&self, request: &ReadRequest<'_>) -> Result<ReadOutcome, StoreError> {
+    /// Like [`Store::read`], but returns the need for the disk or for memory instead of meeting it.
+    pub(crate) fn read_queue(&self, request: &ReadRequest<'_>) -> Result<Attempt, StoreError> {
         self.shared.read_queue(request)
     }
 

@@ -11,7 +11,7 @@ use quorumlog::api::{Listener, Principal};
 use quorumlog::config::Config;
 use quorumlog::node::{self, RunningNode, StartOptions};
 use quorumlog::protocol::frame::{Frame, Reply};
-use quorumlog::server::remoting::{Origin, dispatch};
+use quorumlog::server::remoting::{Arrival, Origin, dispatch};
 use quorumlog_chaos::wire::{self, HeaderKind, Subject};
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::{Clock, Env, Net, PeerListener, PeerStream, WriterMode};
@@ -166,7 +166,7 @@ impl Node {
             self.running.router(),
             origin,
             received(&request)?,
-            Instant::now(),
+            Arrival::now(),
             respond,
         );
         let mut bytes = BytesMut::new();

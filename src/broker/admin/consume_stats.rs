@@ -25,7 +25,7 @@ use crate::protocol::filter::Filter;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Reply};
 use crate::protocol::message::{Record, split_records, tags_code};
 use crate::protocol::names::pop_retry_topic;
-use crate::store::{QueueLag, ReadLimits, ReadOutcome, Store, StoreError, Wait};
+use crate::store::{QueueLag, ReadLimits, ReadOutcome, Store, StoreError};
 
 /// The time limit of a request for consumption statistics. The limit is long because one message
 /// per queue is read for its timestamp. `mqadmin` times out after 20 s.
@@ -365,7 +365,7 @@ async fn queue_index(node: &Admin, request: &Request) -> Result<Reply, Refusal> 
     };
     let (host, name) = (node.address(), topic.to_string());
     let read = node.query(request, move |store| {
-        store.read(&name, queue, from, limits, &Filter::All, host, Wait::Yes)
+        store.read(&name, queue, from, limits, &Filter::All, host)
     });
     let found = match read.await?.map_err(unreadable)? {
         ReadOutcome::Found { records, .. } => records,

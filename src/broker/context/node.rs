@@ -310,16 +310,17 @@ impl Context {
         Ok(charges)
     }
 
-    /// Waits for the bytes that `memory` lacks. A waiting read needs memory itself, so it counts
-    /// against `maxQueuedReads`.
+    /// Waits until `memory` has `bytes`. A waiting read needs memory itself, so it counts against
+    /// `maxQueuedReads`.
     pub(crate) async fn wait_for_memory(
         &self,
         request: &Request,
-        memory: &ResponseMemory,
+        memory: &mut ResponseMemory,
+        bytes: usize,
     ) -> Result<(), Refusal> {
         let queued_reads = &self.cluster.limits.queued_reads;
         let _queued = queued_reads.acquire(request.caller.owner(), request.read_weight())?;
-        request.wait_for(memory).await
+        request.wait_for(memory, bytes).await
     }
 
     /// Like [`Context::charge`], for the topics and groups that `commands` create. The retry and

@@ -17,7 +17,7 @@ use crate::broker::context::{Context, Proposing};
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{Record, property, split_records};
 use crate::protocol::names::SCHEDULE_TOPIC;
-use crate::store::{ReadOutcome, Wait};
+use crate::store::ReadOutcome;
 
 /// The first undelivered message of a level. It is cached to avoid disk reads until it is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,15 +125,7 @@ async fn deliver_level(
 async fn read(node: &Pending, queue: i32, from: i64) -> Result<Option<Bytes>, Refusal> {
     let host = node.address();
     let read = node.blocking(move |store| {
-        store.read(
-            SCHEDULE_TOPIC,
-            queue,
-            from,
-            PIPELINE,
-            &Filter::All,
-            host,
-            Wait::Yes,
-        )
+        store.read(SCHEDULE_TOPIC, queue, from, PIPELINE, &Filter::All, host)
     });
     Ok(match read.await?.map_err(unreadable)? {
         ReadOutcome::Found { records, .. } => Some(records),

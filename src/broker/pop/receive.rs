@@ -10,11 +10,12 @@
 pub(super) mod size;
 
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::poll;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -30,7 +31,7 @@ use crate::api::{
 use crate::broker::clients::subscription::compile;
 use crate::broker::context::errors::{no_room_for_offset, unreadable};
 use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
-use crate::broker::context::{Proposing, QueueRead};
+use crate::broker::context::{NeedsBytes, Proposing, QueueRead};
 use crate::broker::pull::read::TIME_LIMIT;
 use crate::broker::pull::read_replica::recent_bytes;
 use crate::broker::pull::rules::{check_access, check_queue};
@@ -71,9 +72,6 @@ struct Plan<'a> {
     ranking: Option<Ranking>,
     /// The time at which the long poll ends.
     until: Instant,
-    memory: Arc<ResponseMemory>,
-    /// Whether the request has waited for messages or for its first offsets.
-    has_waited: AtomicBool,
 }
 
 /// The long polls of a request: one on its topic, and one on its retry queue.
@@ -85,8 +83,11 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
     let plan = Plan::check(node, request, &source).await?;
     let invisible_ms = rules::invisible_ms(args.invisible_ms)?;
     let filter = filter_of(node, args)?;
-    plan.ensure_offsets(&node.proposer, args.start_at_first)
+    // A peer's estimate of the response holds only for the first read of known offsets.
+    let mut has_waited = plan
+        .ensure_offsets(&node.proposer, args.start_at_first)
         .await?;
+    let mut memory = request.response_memory(&node.cluster.limits);
     let poll = plan.register_long_poll();
     let mut claim = node.claims.enter(&node.long_polls, plan.source);
     // Urgent messages that the filter excludes must not keep the pop from the lower levels.
@@ -95,27 +96,43 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
         false => limits.messages_max,
     };
     loop {
-        let claimed = plan.claim(&mut claim, &poll, wanted);
-        let Some(claims) = plan.during_long_poll(claimed).await else {
-            break;
-        };
-        if plan.needs_reservation(&claims, limits, &filter).await {
-            // The follower asks again only if messages remain, and a redelivery is not counted.
-            let remaining = plan.remaining().max(1);
-            return Ok(rules::response(&plan.pop_now(invisible_ms), &[], remaining));
-        }
-        // The read has a timeout because other pops wait for the claimed queues.
-        let Ok(read) = timeout(REPLY_WITHIN, plan.read(claims, limits, &filter)).await else {
-            break;
-        };
-        let Some((selections, messages)) = read? else {
-            // Another member of the group may have the memory for these messages.
-            claim.release();
-            node.wait_for_memory(request, &plan.memory).await?;
-            if !plan.is_current() {
-                break;
+        let claims = {
+            let mut claimed = pin!(plan.during_long_poll(plan.claim(&mut claim, &poll, wanted)));
+            match poll!(&mut claimed) {
+                Poll::Ready(claims) => claims,
+                Poll::Pending => {
+                    memory.release();
+                    has_waited = true;
+                    claimed.await
+                }
             }
-            continue;
+        };
+        let Some(claims) = claims else { break };
+        let bytes_max = match has_waited {
+            true => request.bytes_max_after_wait(),
+            false => usize::MAX,
+        };
+        let read = plan.read(claims, limits, &filter, &mut memory, bytes_max);
+        // The read has a timeout because other pops wait for the claimed queues.
+        let Ok(read) = timeout(REPLY_WITHIN, read).await else {
+            break;
+        };
+        let (selections, messages) = match read? {
+            Ok(read) => read,
+            Err(NeedsBytes(bytes)) if bytes > bytes_max => {
+                // The follower asks again only if messages remain, and a redelivery is not counted.
+                let remaining = plan.remaining().max(1);
+                return Ok(rules::response(&plan.pop_now(invisible_ms), &[], remaining));
+            }
+            Err(NeedsBytes(bytes)) => {
+                // Another member of the group may have the memory for these messages.
+                claim.release();
+                node.wait_for_memory(request, &mut memory, bytes).await?;
+                if !plan.is_current() {
+                    break;
+                }
+                continue;
+            }
         };
         let pop = Pop {
             holder: args.holder.as_deref().map(holder_of),
@@ -144,8 +161,12 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
                 .count(&pop.group, &pop.topic, popped.len(), bytes, None);
         }
         if !popped.is_empty() || Instant::now() >= plan.until {
-            return Ok(plan.with_memory(rules::response(&pop, &popped, plan.remaining())));
+            let mut response = rules::response(&pop, &popped, plan.remaining());
+            memory.attach(response.records_mut().expect("a pop has records"));
+            return Ok(response);
         }
+        memory.release();
+        has_waited = true;
     }
     let pop = plan.pop_now(invisible_ms);
     Ok(rules::response(&pop, &[], plan.remaining()))
@@ -206,18 +227,22 @@ async fn peek(node: &Pops, request: &Request, args: &PeekRequest) -> Outcome {
     let limits = rules::limits(args.max_messages)?;
     let plan = Plan::check(node, request, &args.source).await?;
     let unread = |queue| plan.unread(queue, limits);
+    let mut memory = request.response_memory(&node.cluster.limits);
     loop {
         let mut queues: Vec<_> = plan.pop_now(0).all_queues().map(unread).collect();
         if let Some(ranking) = plan.ranking {
             ranking.sort(&mut queues);
         }
-        if let Some((_, messages)) = plan.read(queues, limits, &Filter::All).await? {
-            return Ok(plan.with_memory(ClientResponse::Peek(PeekResponse {
-                remaining: plan.remaining(),
-                records: messages.concat().into(),
-            })));
+        let read = plan.read(queues, limits, &Filter::All, &mut memory, usize::MAX);
+        match read.await? {
+            Ok((_, messages)) => {
+                let mut records = messages.concat().into();
+                memory.attach(&mut records);
+                let remaining = plan.remaining();
+                return Ok(ClientResponse::Peek(PeekResponse { remaining, records }));
+            }
+            Err(NeedsBytes(bytes)) => node.wait_for_memory(request, &mut memory, bytes).await?,
         }
-        node.wait_for_memory(request, &plan.memory).await?;
     }
 }
 
@@ -304,16 +329,7 @@ impl<'a> Plan<'a> {
             retries_max: group.retry_max_times,
             ranking: Ranking::choose(&group, &topic),
             until: request.arrived + request.long_poll(),
-            memory: request.response_memory(&node.cluster.limits),
-            has_waited: AtomicBool::new(false),
         })
-    }
-
-    fn with_memory(&self, mut response: ClientResponse) -> ClientResponse {
-        if let Some(records) = response.records_mut() {
-            self.memory.attach(records, self.request.channel.as_ref());
-        }
-        response
     }
 
     fn register_long_poll(&self) -> LongPolls {
@@ -374,7 +390,6 @@ impl<'a> Plan<'a> {
             from,
             limits,
             filter,
-            earlier_bytes: 0,
         }
     }
 
@@ -430,12 +445,13 @@ impl<'a> Plan<'a> {
 
     /// Initializes missing consumer offsets as RocketMQ does. A new group starts at the first
     /// message if `start_at_first` is set or the queue has only recent messages, and otherwise at
-    /// the last message. Also records that the group pops the topic.
+    /// the last message. Also records that the group pops the topic. Returns whether that has
+    /// needed a commit.
     async fn ensure_offsets(
         &self,
         proposer: &Proposer,
         start_at_first: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<bool, Refusal> {
         let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
         let new = self.queues.clone().filter(|&queue| {
             let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
@@ -452,7 +468,8 @@ impl<'a> Plan<'a> {
             (queue, if takes_all { min } else { min.max(end - 1) })
         };
         let offsets: Vec<_> = new.map(first_offset).collect();
-        if !offsets.is_empty() || !store.is_popping(group, topic) {
+        let commits = !offsets.is_empty() || !store.is_popping(group, topic);
+        if commits {
             let queues: Vec<_> = offsets.iter().map(|(queue, _)| *queue).collect();
             let _counted = self
                 .node
@@ -464,9 +481,8 @@ impl<'a> Plan<'a> {
                 offsets,
             };
             proposer.command(self.request.deadline, &command).await?;
-            self.has_waited.store(true, Relaxed);
         }
-        Ok(())
+        Ok(commits)
     }
 
     /// Waits for queues with available messages and claims them. Returns `None` if the pop must end
@@ -512,15 +528,10 @@ impl<'a> Plan<'a> {
         poll: &LongPolls,
         mut check_available: impl FnMut() -> Result<T, NotBefore>,
     ) -> Option<T> {
-        if self.request.is_backlogged() {
-            self.memory.shrink(0);
-            self.request.wait_drained().await;
-        }
+        self.request.wait_drained().await;
         if let Ok(found) = check_available() {
             return Some(found);
         }
-        self.memory.shrink(0);
-        self.has_waited.store(true, Relaxed);
         let _first = tokio::select! {
             biased;
             first = wait_queue.lock() => first,
@@ -580,20 +591,22 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Reads the claimed queues in order until the message or byte limit is reached. Returns `None`
-    /// if there is no memory for the first messages, or for all messages of a repeated attempt.
+    /// Reads the claimed queues in order until the message or byte limit is reached, or `memory`
+    /// cannot grow. It grows to at most `bytes_max`. A repeated attempt needs all of its messages.
     async fn read(
         &self,
         claims: Vec<(PopQueue, Available)>,
         mut left: ReadLimits,
         filter: &Filter,
-    ) -> Result<Option<(Vec<PopSelection>, Vec<Bytes>)>, Refusal> {
+        memory: &mut ResponseMemory,
+        bytes_max: usize,
+    ) -> Result<Result<(Vec<PopSelection>, Vec<Bytes>), NeedsBytes>, Refusal> {
         let (mut selections, mut all) = (Vec::new(), Vec::new());
         let mut total = 0;
         let is_repeated = claims
             .iter()
             .any(|(_, claim)| matches!(claim, Available::Again(_)));
-        self.memory.clear_lack();
+        let mut need = None;
         for (queue, available) in claims {
             let mut unread = 0..0;
             let (mut messages, scanned) = match available {
@@ -604,11 +617,15 @@ impl<'a> Plan<'a> {
                         messages_max: left.messages_max.min(count),
                         ..left
                     };
-                    let read = QueueRead {
-                        earlier_bytes: total,
-                        ..self.queue_read(queue, offset, limits, filter)
+                    let read = self.queue_read(queue, offset, limits, filter);
+                    let read = read.run(self.node, self.request, memory, total, bytes_max);
+                    let (messages, next) = match read.await? {
+                        Ok(outcome) => messages_of(outcome, offset),
+                        Err(bytes) => {
+                            need = Some(bytes);
+                            break;
+                        }
                     };
-                    let (messages, next) = self.read_from(read).await?;
                     unread = next..offset.saturating_add(count as i64);
                     (messages, Some(offset..next))
                 }
@@ -620,10 +637,9 @@ impl<'a> Plan<'a> {
             if bytes > left.bytes_max && !all.is_empty() {
                 break;
             }
-            if (messages.is_empty() && self.memory.is_lacking())
-                || !self.memory.try_grow(total + bytes)
-            {
-                return Ok((!all.is_empty() && !is_repeated).then_some((selections, all)));
+            if total + bytes > bytes_max || !memory.try_grow(total + bytes) {
+                need = Some(NeedsBytes(total + bytes));
+                break;
             }
             total += bytes;
             left.messages_max -= messages.len();
@@ -635,7 +651,10 @@ impl<'a> Plan<'a> {
                 break;
             }
         }
-        Ok(Some((selections, all)))
+        Ok(match need {
+            Some(need) if all.is_empty() || is_repeated => Err(need),
+            _ => Ok((selections, all)),
+        })
     }
 
     fn has_messages(&self, queue: PopQueue, offsets: Range<i64>) -> bool {
@@ -661,19 +680,14 @@ impl<'a> Plan<'a> {
             .await?
             .map_err(unreadable)
     }
+}
 
-    /// Reads the matching messages, and returns them with the next offset to read.
-    async fn read_from(&self, read: QueueRead) -> Result<(Vec<Bytes>, i64), Refusal> {
-        let from = read.from;
-        Ok(
-            match read.run(self.node, self.request, &self.memory).await? {
-                ReadOutcome::Found { records, next, .. } => {
-                    (split_records(records).collect(), next)
-                }
-                ReadOutcome::NoneMatched { next, .. } => (Vec::new(), next),
-                _ => (Vec::new(), from),
-            },
-        )
+/// Returns the messages of a read that began at the offset `from`, and the next offset to read.
+fn messages_of(outcome: ReadOutcome, from: i64) -> (Vec<Bytes>, i64) {
+    match outcome {
+        ReadOutcome::Found { records, next, .. } => (split_records(records).collect(), next),
+        ReadOutcome::NoneMatched { next, .. } => (Vec::new(), next),
+        _ => (Vec::new(), from),
     }
 }
 

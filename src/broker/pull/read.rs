@@ -17,8 +17,8 @@ use crate::api::{
     PullResponse, PullStatus, REPLY_WITHIN, Refusal,
 };
 use crate::broker::clients::subscription::{filter_of, may_serve_unfiltered};
-use crate::broker::context::QueueRead;
 use crate::broker::context::errors::no_room_for_offset;
+use crate::broker::context::{NeedsBytes, QueueRead};
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
@@ -112,7 +112,7 @@ async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
     {
         return Ok(retry_immediately(node, &plan, pull.offset));
     }
-    let mut found = read(node, request, &plan, pull.offset).await?;
+    let mut found = read(node, request, &plan, pull.offset, usize::MAX).await?;
     if found.status.is_caught_up() {
         return long_poll(node, request, pull, &plan, found.next).await;
     }
@@ -274,7 +274,6 @@ pub(crate) async fn expected_bytes(node: &Pulls, request: &Request) -> Option<us
         from: pull.offset,
         limits: limits(pull, true, node.live().pull_messages_max),
         filter: plan.filter,
-        earlier_bytes: 0,
     };
     Some(read.bytes(node, request).await)
 }
@@ -322,26 +321,33 @@ async fn follow_reset(
     Ok((!arrived).then(|| redirect(node, plan, moved)))
 }
 
+/// Reads from the offset `from`, and waits for memory if necessary. Records of more than
+/// `bytes_max` are deferred: the response is then empty.
 async fn read(
     node: &Pulls,
     request: &Request,
     plan: &Plan,
     from: i64,
+    bytes_max: usize,
 ) -> Result<PullResponse, Refusal> {
-    let memory = request.response_memory(&node.cluster.limits);
+    let mut memory = request.response_memory(&node.cluster.limits);
     let queue = plan.queue;
+    let mut read = QueueRead {
+        topic: plan.topic.clone(),
+        queue,
+        from,
+        limits: plan.limits,
+        filter: plan.filter.clone(),
+    };
     let mut outcome = loop {
-        let read = QueueRead {
-            topic: plan.topic.clone(),
-            queue,
-            from,
-            limits: plan.limits,
-            filter: plan.filter.clone(),
-            earlier_bytes: 0,
-        };
-        match read.run(node, request, &memory).await? {
-            ReadOutcome::WouldBlock => node.wait_for_memory(request, &memory).await?,
-            outcome => break outcome,
+        match read.run(node, request, &mut memory, 0, bytes_max).await? {
+            Ok(outcome) => break outcome,
+            Err(NeedsBytes(bytes)) if bytes > bytes_max => return Ok(deferred(node, plan, from)),
+            Err(NeedsBytes(bytes)) => {
+                node.wait_for_memory(request, &mut memory, bytes).await?;
+                // Messages that have arrived during the wait must not cause another wait.
+                read.limits.bytes_max = bytes.min(plan.limits.bytes_max);
+            }
         }
     };
     if let ReadOutcome::Found {
@@ -351,7 +357,7 @@ async fn read(
         ..
     } = &mut outcome
     {
-        memory.attach(records, request.channel.as_ref());
+        memory.attach(records);
         node.traffic.count(
             &plan.group.name,
             &plan.topic,
@@ -363,6 +369,17 @@ async fn read(
         node.traffic.count_miss();
     }
     Ok(to_response(outcome, from))
+}
+
+/// Returns an empty response although the queue has messages at `from`. The forwarding node or the
+/// client then asks again immediately.
+fn deferred(node: &Pulls, plan: &Plan, from: i64) -> PullResponse {
+    let bounds = node.store.queue_bounds(&plan.topic, plan.queue);
+    let (min, max) = bounds.unwrap_or((0, 0));
+    PullResponse {
+        next: from,
+        ..to_response(ReadOutcome::AtEnd { min, max }, from)
+    }
 }
 
 /// Waits until a matching message arrives, the long poll expires, or this node's state stops being
@@ -384,16 +401,14 @@ async fn long_poll(
     let stopping = node.cluster.is_stopping();
     while Instant::now() < until {
         let grown = poll.grown();
-        // Apply backpressure first. A client may have thousands of long polls, and one large
-        // message would be copied for each of them even if the client reads no responses.
-        request.wait_drained().await;
         if let Some(moved) = follow_reset(node, pull, plan).await? {
             return Ok(moved);
         }
         let end = node.store.queue_bounds(&plan.topic, plan.queue);
         if end.is_some_and(|(_, end)| end != from) {
-            let found = read(node, request, plan, from).await?;
-            if found.status == PullStatus::Found || found.status.is_offset_moved() {
+            let found = read(node, request, plan, from, request.bytes_max_after_wait()).await?;
+            let is_deferred = found.status.is_caught_up() && found.next < found.max;
+            if found.status == PullStatus::Found || found.status.is_offset_moved() || is_deferred {
                 return Ok(respond(node, plan, found));
             }
             from = found.next;
@@ -424,7 +439,7 @@ async fn long_poll(
 /// only if this node's state is current.
 async fn final_read(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> Outcome {
     let is_current = node.cluster.becomes_current(FRESHNESS_WAIT).await;
-    let found = read(node, request, plan, from).await?;
+    let found = read(node, request, plan, from, request.bytes_max_after_wait()).await?;
     if found.status == PullStatus::Found || is_current {
         Ok(respond(node, plan, found))
     } else {

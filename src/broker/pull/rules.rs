@@ -41,7 +41,6 @@ pub(crate) fn response(outcome: ReadOutcome, from: i64) -> PullResponse {
             (PullStatus::OffsetTooSmall, min, min, max)
         }
         ReadOutcome::OutOfRange { min, max } => (PullStatus::OffsetTooLarge, max, min, max),
-        ReadOutcome::WouldBlock => (PullStatus::NotInMemory, from, 0, 0),
     };
     PullResponse {
         status,

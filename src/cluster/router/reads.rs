@@ -53,11 +53,11 @@ use tokio::time::Instant;
 use super::decision::{AfterRead, NodeState, ReadHistory, ReadStep, after_read, next_read_step};
 use super::state::{Router, begin};
 use crate::access::Users;
-use crate::api::{Cause, ClientChannel, ClientResponse, Outcome, Refusal, RequestKind, Responder};
+use crate::api::{Cause, ClientChannel, ClientResponse, Outcome, Refusal, Responder};
 use crate::cluster::endpoint::{Endpoint, Handler, Merge, Placement};
 use crate::cluster::request::Request;
 use crate::cluster::{PEER_QUERY_TIMEOUT, wait_for_change};
-use crate::limits::{Exceeded, Permit, ResponseMemory, WAITING_POP_BYTES_MAX};
+use crate::limits::{Exceeded, Permit, ResponseMemory, UNRESERVED_BYTES_MAX};
 
 /// The interval at which a read that waits for a leader is retried if the Raft view does not
 /// change.
@@ -96,10 +96,18 @@ struct Pending<N: 'static> {
     failure: Option<String>,
     /// Whether a leader may have served a copy whose response this node does not have.
     has_lost_copy: bool,
-    /// The memory for the records from the leader, once the request is forwarded.
-    memory: Option<Arc<ResponseMemory>>,
+    /// The size of the leader's last response, if it was dropped for a lack of memory.
+    dropped_bytes: Option<usize>,
     /// The Raft view, once the request waits.
     view: Option<watch::Receiver<View>>,
+}
+
+/// The step of [`parked`] at which a poll begins.
+enum Start {
+    /// Step 1, with the expected bytes of the response.
+    Call { bytes: usize },
+    /// Step 2, with the leader's empty response.
+    Park(ClientResponse),
 }
 
 /// The way in which a request ended.
@@ -147,7 +155,7 @@ impl<N: Send + Sync> Router<N> {
             permit: None,
             failure: None,
             has_lost_copy: false,
-            memory: None,
+            dropped_bytes: None,
             view: None,
         });
         let mut work = Box::pin(read.serve());
@@ -404,10 +412,6 @@ impl<N: Send + Sync> Pending<N> {
         Ok(())
     }
 
-    fn is_pop(&self) -> bool {
-        self.request.body.kind() == RequestKind::Pop
-    }
-
     /// Returns whether the request is a long poll that counts against `maxLongPollBytes`.
     fn is_admitted_poll(&self) -> bool {
         matches!(self.poll_permit, Some(Ok(_)))
@@ -432,63 +436,46 @@ impl<N: Send + Sync> Pending<N> {
 
     /// Like [`Pending::ask_leader`], but parks a long poll that cannot wait at the leader.
     async fn ask_or_park(&mut self, leader: NodeId) -> Option<Outcome> {
-        let memory = self.memory();
-        if memory.is_lacking() {
-            let waited = self.request.wait_for(&memory).await;
-            self.request.resume(Instant::now());
-            if let Err(refusal) = waited {
-                return Some(Err(refusal));
-            }
-        }
-        let _unused = scopeguard::guard(&memory, |memory| {
-            if !memory.is_lacking() {
-                memory.shrink(0);
-            }
-        });
-        self.reserve_for_pop().await?;
+        let bytes = self.expected_bytes().await;
         let wait = self.request.long_poll();
-        let until = self.request.arrived + wait;
-        let droppable = if self.is_pop() {
-            WAITING_POP_BYTES_MAX
-        } else {
-            0
-        };
         let forwarding = &self.router.cluster.forwarding;
-        let slot = (!wait.is_zero() && memory.bytes() <= droppable)
+        let slot = (!wait.is_zero() && bytes <= UNRESERVED_BYTES_MAX)
             .then(|| forwarding.admit_long_poll(&self.request))
             .flatten();
         // The futures are boxed, so that a parked poll does not hold the memory of a call.
-        if slot.is_some() {
-            memory.shrink(0);
-        } else if self.is_admitted_poll() {
-            return Box::pin(self.serve_parked(leader, None)).await;
+        if slot.is_none() && self.is_admitted_poll() {
+            return Box::pin(self.serve_parked(leader, Start::Call { bytes })).await;
         }
-        let outcome = Box::pin(self.ask_leader(leader, wait)).await?;
+        let memory = match self.reserve(bytes, &mut None).await {
+            Ok(memory) => memory,
+            Err(refusal) => return Some(Err(refusal)),
+        };
+        let until = self.request.arrived + wait;
+        let outcome = Box::pin(self.ask_leader(leader, wait, memory)).await?;
         drop(slot);
-        match &outcome {
-            Ok(ClientResponse::Pop(pop))
-                if pop.records.is_empty() && pop.remaining > 0 && Instant::now() < until =>
-            {
-                Box::pin(self.serve_parked(leader, Some(outcome))).await
+        match outcome {
+            Ok(empty) if empty.is_deferred() && Instant::now() < until => {
+                Box::pin(self.serve_parked(leader, Start::Park(empty))).await
             }
-            _ => Some(outcome),
+            outcome => Some(outcome),
         }
     }
 
     /// Returns the outcome of `leader`, which may `wait` for a message. Returns `None` if another
     /// step must follow.
-    async fn ask_leader(&mut self, leader: NodeId, wait: Duration) -> Option<Outcome> {
-        let memory = self.memory();
-        let outcome = self
-            .call_leader(leader, wait, &memory)
-            .await
-            .inspect_err(|why| self.record_failure(leader, why))
-            .ok()?;
-        let kept = outcome.and_then(|outcome| self.keep(outcome, &memory));
-        if kept.is_none() {
-            self.request.resume(Instant::now());
+    async fn ask_leader(
+        &mut self,
+        leader: NodeId,
+        wait: Duration,
+        memory: ResponseMemory,
+    ) -> Option<Outcome> {
+        match self.call_leader(leader, wait).await {
+            Ok(outcome) => self.keep(outcome, memory),
+            Err(why) => {
+                self.record_failure(leader, &why);
+                None
+            }
         }
-        kept
     }
 
     fn record_failure(&mut self, leader: NodeId, why: &str) {
@@ -496,14 +483,8 @@ impl<N: Send + Sync> Pending<N> {
         self.attempt.has_failed = true;
     }
 
-    /// Returns the leader's outcome, or the reason why the request may be forwarded again. Returns
-    /// no outcome if a pull must wait for `memory` first.
-    async fn call_leader(
-        &mut self,
-        leader: NodeId,
-        wait: Duration,
-        memory: &ResponseMemory,
-    ) -> Result<Option<Outcome>, String> {
+    /// Returns the leader's outcome, or the reason why the request may be forwarded again.
+    async fn call_leader(&mut self, leader: NodeId, wait: Duration) -> Result<Outcome, String> {
         let cluster = &self.router.cluster;
         let is_action = self.endpoint.is_action();
         let forwarding = &cluster.forwarding;
@@ -512,19 +493,14 @@ impl<N: Send + Sync> Pending<N> {
         let call = forwarding.ask_leader(leader, &self.request, self.request.deadline + wait);
         // The flag stays set if this future is dropped.
         let had_lost_copy = std::mem::replace(&mut self.has_lost_copy, true);
-        let gives_way = self.request.body.kind() == RequestKind::Pull && memory.bytes() == 0;
-        let response = tokio::select! {
-            biased;
-            () = self.lacks_memory(memory), if gives_way => return Ok(None),
-            response = call => response,
-        };
+        let response = call.await;
         self.has_lost_copy = had_lost_copy || matches!(response, Err(CallError::NoAnswer(_)));
         let (outcome, applied) = match response {
             Ok(Some(served)) => served,
             Ok(None) => return Err("the node is not ready to serve requests".into()),
             Err(CallError::NoAnswer(why)) if is_action => {
                 let why = format!("{} did not answer: {why}", cluster.names.of(leader));
-                return Ok(Some(Err(Refusal::Unknown(why))));
+                return Ok(Err(Refusal::Unknown(why)));
             }
             Err(CallError::NotSent(why) | CallError::NoAnswer(why)) => return Err(why),
         };
@@ -535,7 +511,7 @@ impl<N: Send + Sync> Pending<N> {
         }
         // Raise the monotonic read index before responding: the client's next read may be local.
         forwarding.raise_monotonic_read_index(applied);
-        Ok(Some(outcome))
+        Ok(outcome)
     }
 
     fn end(self: Box<Self>, served: Served) {

@@ -33,7 +33,7 @@ use crate::protocol::header::SentExt;
 use crate::protocol::message::records;
 use crate::server::gateway::Gateway;
 use crate::server::listener::serve;
-use crate::server::remoting::{Origin, kind_of};
+use crate::server::remoting::{Arrival, Origin, kind_of};
 
 /// Timeout for events that must happen.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -146,7 +146,7 @@ impl Server {
             channel: None,
         };
         origin
-            .request(frame, Login::Exempt, Instant::now())
+            .request(frame, Login::Exempt, Arrival::now())
             .unwrap()
     }
 

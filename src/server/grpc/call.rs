@@ -48,8 +48,8 @@ pub(super) struct Call {
     library: &'static Library,
     pub headers: HeaderMap,
     pub arrived: Instant,
-    /// The start of the wait in [`Call::send_turn`], if that wait has timed out.
-    overdue_since: OnceLock<Instant>,
+    /// The duration of the wait in [`Call::send_turn`], if that wait has timed out.
+    waited: OnceLock<Duration>,
     /// The memory of the request. Typed requests keep it, because they can outlive the call.
     pub input: Arc<Input>,
 }
@@ -98,7 +98,7 @@ impl Call {
             library,
             headers,
             arrived: Instant::now(),
-            overdue_since: OnceLock::new(),
+            waited: OnceLock::new(),
             input: Arc::new(input),
         })
     }
@@ -154,7 +154,7 @@ impl Call {
             let turn = timeout_at(begun + SEND_WAIT_MAX, memory.account.write_turn(class));
             // The future is boxed to keep the future of an ordinary send small.
             if Box::pin(turn).await.is_err() {
-                self.overdue_since.get_or_init(|| begun);
+                self.waited.get_or_init(|| begun.elapsed());
             }
         }
     }
@@ -193,12 +193,9 @@ impl Call {
         body: ClientRequest,
         channel: Option<Arc<dyn ClientChannel>>,
     ) -> BoxFuture<'static, Outcome> {
-        let arrived = self
-            .overdue_since
-            .get()
-            .copied()
-            .unwrap_or_else(Instant::now);
-        let (kind, mut request) = (body.kind(), Request::new(body, self.caller, arrived));
+        let kind = body.kind();
+        let mut request = Request::new(body, self.caller, Instant::now());
+        request.waited = self.waited.get().copied().unwrap_or_default();
         (request.channel, request.wire_bytes) = (channel, request.memory_bytes());
         let (sender, outcome) = oneshot::channel();
         let purpose = match kind {
@@ -357,10 +354,6 @@ impl ClientChannel for PollChannel {
 
     fn drained(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.memory.drained())
-    }
-
-    fn copies_written(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.memory.flushed())
     }
 
     fn push(&self, _: ServerCommand) {}

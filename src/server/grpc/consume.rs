@@ -51,12 +51,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const ACK_ENTRIES_MAX: usize = 1024;
 
 /// Pops messages from all queues, whichever queue the request names. Some clients name only queue
-/// 0.
+/// 0. Returns the items of the response, and the records from which they are built.
 pub(super) async fn receive(
     call: &Arc<Call>,
     request: grpc::ReceiveMessageRequest,
     stream: WatchedStream,
-) -> Result<BoxStream<'static, Content>, Status> {
+) -> Result<(BoxStream<'static, Content>, Bytes), Status> {
     let session = call.session();
     if session.lite.initialized() {
         return Err(no_lite_topics());
@@ -105,7 +105,7 @@ pub(super) async fn receive(
                     .map(Delivery::retries)
                     .fold(0, i32::max),
             });
-            return Ok(deliver(call.clone(), batch, renewal));
+            return Ok((deliver(call.clone(), batch, renewal), popped.records));
         }
     }
 }
@@ -371,11 +371,9 @@ fn stored_bytes(deliveries: &[Delivery]) -> usize {
 
 /// Returns the items of a response. A response that the client cancels starts no renewal.
 fn deliver(call: Arc<Call>, batch: Batch, renewal: Option<Renewal>) -> BoxStream<'static, Content> {
-    let charge = call.charge(Use::Response, stored_bytes(&batch.deliveries));
     let messages = stream::iter(batch.messages).map(|message| Content::Message(Box::new(message)));
     let end = stream::once(async move {
-        // The records keep their reservation until all messages are encoded.
-        drop((charge, batch.plain_bodies, batch.deliveries));
+        drop(batch.plain_bodies);
         let now = Timestamp::from_ms(call.node().wall_time_ms());
         if let Some(renewal) = renewal {
             let renewal = renewal.run(call.clone(), Instant::now());

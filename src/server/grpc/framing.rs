@@ -38,8 +38,6 @@ pub(super) struct Memory {
     pub waiting_sends: watch::Sender<()>,
     pub is_backlogged: watch::Sender<bool>,
     became_small: Notify,
-    /// The bytes of all responses that have been written or discarded.
-    written: watch::Sender<u64>,
 }
 
 /// The purpose of memory.
@@ -62,7 +60,6 @@ impl Memory {
             waiting_sends: watch::Sender::new(()),
             is_backlogged: watch::Sender::new(false),
             became_small: Notify::new(),
-            written: watch::Sender::new(0),
         })
     }
 
@@ -82,16 +79,6 @@ impl Memory {
     pub async fn drained(&self) {
         let mut backlog = self.is_backlogged.subscribe();
         let _ = backlog.wait_for(|is_backlogged| !is_backlogged).await;
-    }
-
-    /// Waits until as many bytes of responses are written as are unwritten now.
-    pub async fn flushed(&self) {
-        let mut written = self.written.subscribe();
-        let end = {
-            let totals = self.totals.lock();
-            *written.borrow() + totals[Use::Response as usize] as u64
-        };
-        let _ = written.wait_for(|written| *written >= end).await;
     }
 
     /// Counts `bytes` until the result is dropped.
@@ -119,11 +106,6 @@ impl Charge {
         let total = &mut totals[self.kind as usize];
         let before = self.bytes.swap(bytes, Relaxed);
         *total = *total + bytes - before;
-        if matches!(self.kind, Use::Response) && bytes < before {
-            self.memory
-                .written
-                .send_modify(|written| *written += (before - bytes) as u64);
-        }
         let [requests, sends, commands, responses] = *totals;
         let writes = sends + commands;
         // A small write keeps a much larger call alive. Flow control must count that memory too, or
@@ -224,14 +206,17 @@ pub(super) struct Input {
     pub _turn: Option<Turn>,
 }
 
-/// Returns a response that consists of `items`. They are produced as the client reads.
+/// Returns a response that consists of `items`. They are produced as the client reads. `held` is
+/// dropped when the last of them is written.
 pub(super) fn respond<M: prost::Message + 'static>(
     memory: &Arc<Memory>,
     items: BoxStream<'static, Result<M, Status>>,
+    held: impl Send + Sync + 'static,
 ) -> Response<Body> {
     let encoder = ProstEncoder::new(BufferSettings::new(256, 32 * 1024));
     counted(
         memory.clone(),
+        Arc::new(held),
         Body::new(EncodeBody::new_server(
             encoder,
             items,
@@ -242,10 +227,10 @@ pub(super) fn respond<M: prost::Message + 'static>(
     )
 }
 
-fn counted(memory: Arc<Memory>, body: Body) -> Response<Body> {
+fn counted(memory: Arc<Memory>, held: Arc<dyn Send + Sync>, body: Body) -> Response<Body> {
     let count = move |bytes: Bytes| {
         let charge = memory.charge(Use::Response, bytes.len());
-        holding(bytes, charge)
+        holding(bytes, (charge, held.clone()))
     };
     let mut response = Response::new(Body::new(
         body.map_frame(move |frame| frame.map_data(&count)),

@@ -95,7 +95,7 @@ async fn dispatch(method: &str, incoming: Incoming) -> Served {
                     let mut response = result.unwrap_or_default();
                     response.status = failure.or(response.status).or_else(|| Some(Status::ok()));
                     timer(response.status.as_ref().map_or(0, |status| status.code));
-                    Ok(respond(&memory, stream::iter([Ok(response)]).boxed()))
+                    Ok(respond(&memory, stream::iter([Ok(response)]).boxed(), ()))
                 })
                 .await;
             })*
@@ -140,16 +140,23 @@ async fn receive(incoming: Incoming) -> Served {
     };
     let failure = result.as_ref().err();
     timer(failure.map_or(Code::Ok.into(), |status| status.code));
-    let items = result.unwrap_or_else(|status| {
+    let (items, records) = result.unwrap_or_else(|status| {
         let now = grpc::Timestamp::from_ms(connection.service.router.node.wall_time_ms());
-        stream::iter([Content::Status(status), Content::DeliveryTimestamp(now)]).boxed()
+        let items = [Content::Status(status), Content::DeliveryTimestamp(now)];
+        (stream::iter(items).boxed(), Bytes::new())
     });
     let items = items.map(|content| {
         Ok(grpc::ReceiveMessageResponse {
             content: Some(content),
         })
     });
-    Ok(respond(&connection.memory, items.boxed()))
+    // The records keep their reservation until their encoded copies are written.
+    let charge = connection.memory.charge(Use::Response, records.len());
+    Ok(respond(
+        &connection.memory,
+        items.boxed(),
+        (records, charge),
+    ))
 }
 
 async fn open_telemetry(incoming: Incoming) -> Served {
@@ -167,6 +174,7 @@ async fn open_telemetry(incoming: Incoming) -> Served {
     Ok(respond(
         memory,
         telemetry::open(call, Reader::new(body, COMMAND_BYTES_MAX, memory)),
+        (),
     ))
 }
 

@@ -26,7 +26,7 @@ struct Echo {
 }
 
 impl Handler for Echo {
-    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) -> bool {
+    fn request(&self, _: &Arc<Client>, frame: Frame, _: Arrival, reply: ReplySlot) -> bool {
         self.seen.fetch_add(1, Ordering::SeqCst);
         let mut kept = self.kept.lock();
         if frame.header.code == 777 {
@@ -366,7 +366,7 @@ async fn a_bound_port_refuses_connections_until_it_listens() {
 struct Costly(AtomicUsize);
 
 impl Handler for Costly {
-    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) -> bool {
+    fn request(&self, _: &Arc<Client>, frame: Frame, _: Arrival, reply: ReplySlot) -> bool {
         std::thread::sleep(Duration::from_millis(2));
         self.0.fetch_add(1, Ordering::SeqCst);
         reply.send(Reply::new(0).answering(frame.header.opaque));

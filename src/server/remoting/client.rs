@@ -19,7 +19,7 @@ use crate::api::{
     Cause, ClientChannel, ClientResponse, Listener, Outcome, Owner, Principal, RequestKind,
     ServerCommand,
 };
-use crate::limits::{Account, Buffers, WriteClass};
+use crate::limits::{Account, Buffers, UNRESERVED_BYTES_MAX, WriteClass};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::{FLAG_ONEWAY, Header};
@@ -38,8 +38,8 @@ const REQUEST_BYTES: usize = 1024;
 /// A write counts as at least this many bytes, which bounds the number of writes in progress.
 const WRITE_BYTES_MIN: usize = 4 * 1024;
 /// Bodies of up to this many bytes are copied into the send buffer. Larger bodies are written
-/// without a copy.
-const COPIED_BODY_BYTES_MAX: usize = 8 * 1024;
+/// without a copy, so that records keep their reservation until they are written.
+const COPIED_BODY_BYTES_MAX: usize = UNRESERVED_BYTES_MAX;
 /// The send buffer preallocates `REPLY_BYTES` for each request in flight, up to this many requests.
 const PREALLOCATED_REPLIES_MAX: usize = 16;
 const REPLY_BYTES: usize = 512;

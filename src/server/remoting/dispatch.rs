@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -26,6 +27,25 @@ use crate::server::audit::{self, AdminRequest};
 
 static ONE_WAY_LINES: LogRateLimit = LogRateLimit::new();
 
+/// The time at which a transport passes a request on.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    /// The start of the request's time limit.
+    pub at: Instant,
+    /// The time for which flow control has held a send before that.
+    pub waited: Duration,
+}
+
+impl Arrival {
+    /// Returns the arrival of a request that has not waited.
+    pub fn now() -> Arrival {
+        Arrival {
+            at: Instant::now(),
+            waited: Duration::ZERO,
+        }
+    }
+}
+
 /// The connection on which a frame arrived.
 #[derive(Clone)]
 pub struct Origin {
@@ -47,7 +67,7 @@ impl Origin {
         self,
         frame: Frame,
         login: Login,
-        arrived: Instant,
+        arrival: Arrival,
     ) -> Result<Request, Refusal> {
         let caller = Caller {
             principal: self.principal,
@@ -64,7 +84,8 @@ impl Origin {
         Ok(Request {
             channel: self.channel,
             wire_bytes,
-            ..Request::new(decode(frame)?, caller, arrived)
+            waited: arrival.waited,
+            ..Request::new(decode(frame)?, caller, arrival.at)
         })
     }
 
@@ -134,7 +155,7 @@ pub fn dispatch<N: Send + Sync>(
     router: &Arc<Router<N>>,
     origin: Origin,
     frame: Frame,
-    arrived: Instant,
+    arrival: Arrival,
     respond: impl FnOnce(Reply) + Send + Sync + 'static,
 ) -> bool {
     let client = origin.address;
@@ -165,10 +186,10 @@ pub fn dispatch<N: Send + Sync>(
         }
     };
     let (code, one_way) = (frame.header.code, frame.header.is_oneway());
-    let request = origin.request(frame, login, arrived);
+    let request = origin.request(frame, login, arrival);
     let timing = stats.metrics.get().map(|_| Timing {
         stats: stats.clone(),
-        arrived,
+        arrived: arrival.at,
         one_way,
         long_polling: matches!(&request, Ok(request) if !request.body.long_poll().is_zero()),
     });

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::activity::Activity;
 use super::client::{Client, Cost, ReplySlot};
 use super::decode::kind_of;
+use super::dispatch::Arrival;
 use crate::api::{ClientChannel, RequestKind};
 use crate::limits::{
     Admission, ClaimedIdentity, LogRateLimit, LoginAttempt, Pacer, Priority, SEND_WAIT_MAX,
@@ -87,7 +88,7 @@ pub(in crate::server) trait Handler: Send + Sync + 'static {
         &self,
         client: &Arc<Client>,
         frame: Frame,
-        arrived: Instant,
+        arrival: Arrival,
         reply: ReplySlot,
     ) -> bool;
 
@@ -487,10 +488,6 @@ impl Dispatcher<'_> {
         if is_send && self.send_turn(cost, &frame, sends).await {
             (waits, arrived) = (true, Instant::now());
         }
-        if is_send && sends.waited >= SEND_WAIT_MAX {
-            // The router refuses a send of this age.
-            arrived -= SEND_WAIT_MAX;
-        }
         if !is_send && self.needs_client(&frame, kind) {
             let begun = Instant::now();
             // The future is boxed to keep the task of an ordinary connection small.
@@ -501,7 +498,15 @@ impl Dispatcher<'_> {
             waits |= input.open_at >= Some(begun);
         }
         let reply = ReplySlot::for_request(connection, &frame.header, cost);
-        let start = || self.handler.request(connection, frame, arrived, reply);
+        let arrival = Arrival {
+            at: arrived,
+            waited: if is_send {
+                sends.waited
+            } else {
+                Duration::ZERO
+            },
+        };
+        let start = || self.handler.request(connection, frame, arrival, reply);
         let is_authentic = if is_large {
             self.pacer.large_request(start).await
         } else {

@@ -20,7 +20,6 @@ use crate::protocol::message::{
 use crate::protocol::names;
 use crate::store::{
     KeyKind, KeyQuery, KeySearch, PendingMessage, QueueLag, ReadLimits, ReadOutcome, StoreError,
-    Wait,
 };
 
 const LIMITS: ReadLimits = ReadLimits {
@@ -210,15 +209,7 @@ fn one_queue(
         (None, None) => page_before(node, &queue, queue.end),
     };
     let from = from.clamp(queue.min, queue.end);
-    let read = store.read(
-        topic,
-        id,
-        from,
-        LIMITS,
-        &Filter::All,
-        node.address(),
-        Wait::Yes,
-    )?;
+    let read = store.read(topic, id, from, LIMITS, &Filter::All, node.address())?;
     let (records, next) = match read {
         ReadOutcome::Found { records, next, .. } => (records, next),
         _ => (Bytes::new(), from),

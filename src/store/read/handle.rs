@@ -15,8 +15,8 @@ pub struct Store {
 
 /// Whether a read may block on disk I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
-    /// The read uses only data in memory, and otherwise returns [`ReadOutcome::WouldBlock`].
+pub(crate) enum Wait {
+    /// The read uses only data in memory, and otherwise returns [`Need::Disk`].
     No,
     /// The read may block, so it must not run on an async worker thread.
     Yes,
@@ -72,6 +72,16 @@ pub enum ReadOutcome {
         /// Offset that the queue's next message will get.
         max: i64,
     },
-    /// The data is not in memory. Repeat the read with [`Wait::Yes`] on a thread that may block.
-    WouldBlock,
 }
+
+/// The resource without which a read cannot return its outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// The data is not in memory. Repeat the read with [`Wait::Yes`] on a thread that may block.
+    Disk,
+    /// The records need this many bytes, which exceed the read's allowance.
+    Bytes(usize),
+}
+
+/// The result of a read within limits.
+pub(crate) type Attempt = Result<ReadOutcome, Need>;

@@ -34,7 +34,7 @@ use self::locate::Located;
 use super::format::entry::RECORD_PREFIX_BYTES;
 use super::index::queue_item::IndexEntry;
 use super::persist::shared::Shared;
-use super::{ReadLimits, ReadOutcome, StoreError, Wait};
+use super::{Attempt, Need, ReadLimits, ReadOutcome, StoreError, Wait};
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{self, Record};
 use crate::protocol::sql::Sql;
@@ -45,6 +45,8 @@ const EXAMINED_MAX: usize = 4096;
 /// Maximum number of record bytes that one read examines for an SQL92 filter. The budget shrinks
 /// for filters with many comparisons.
 const EXAMINED_BYTES_MAX: usize = 1024 * 1024;
+/// The number of messages that a read with an SQL92 filter fetches at a time.
+const BATCH_MESSAGES: usize = 32;
 /// The most index entries that a read loads for later reads.
 const AHEAD_MESSAGES_MAX: usize = 1024;
 /// The most later reads of the same size that they cover. A reader of single messages may be
@@ -74,8 +76,8 @@ pub(crate) struct Request<'a> {
     pub filter: &'a Filter,
     pub store_host: SocketAddrV4,
     pub wait: Wait,
-    /// Decides whether records of this many bytes may be built. Otherwise the read would block.
-    pub admits: &'a dyn Fn(usize) -> bool,
+    /// The most bytes of records that the read may return. More result in [`Need::Bytes`].
+    pub allowance: usize,
 }
 
 /// The offset range of a queue, and the incarnation of its topic at that time.
@@ -92,7 +94,7 @@ struct Bounds {
 }
 
 impl Shared {
-    pub(crate) fn read_queue(&self, request: &Request<'_>) -> Result<ReadOutcome, StoreError> {
+    pub(crate) fn read_queue(&self, request: &Request<'_>) -> Result<Attempt, StoreError> {
         let outcome = self.read_within_bounds(request);
         // Retention may have deleted the messages during the read.
         let Some(bounds) = self.bounds(request.topic, request.queue) else {
@@ -100,46 +102,46 @@ impl Shared {
         };
         let (next, min, max) = (bounds.min, bounds.min, bounds.max);
         if bounds.first_gap.contains(&request.from) {
-            Ok(ReadOutcome::NoneMatched { next, min, max })
+            Ok(Ok(ReadOutcome::NoneMatched { next, min, max }))
         } else if request.from < min {
-            Ok(ReadOutcome::OutOfRange { min, max })
+            Ok(Ok(ReadOutcome::OutOfRange { min, max }))
         } else {
             outcome
         }
     }
 
-    fn read_within_bounds(&self, request: &Request<'_>) -> Result<ReadOutcome, StoreError> {
+    fn read_within_bounds(&self, request: &Request<'_>) -> Result<Attempt, StoreError> {
         let Some(bounds) = self.bounds(request.topic, request.queue) else {
-            return Ok(ReadOutcome::Empty);
+            return Ok(Ok(ReadOutcome::Empty));
         };
         let (min, max) = (bounds.min, bounds.max);
         if request.from < min || request.from > max {
-            return Ok(ReadOutcome::OutOfRange { min, max });
+            return Ok(Ok(ReadOutcome::OutOfRange { min, max }));
         }
         if request.from == max {
-            return Ok(ReadOutcome::AtEnd { min, max });
+            return Ok(Ok(ReadOutcome::AtEnd { min, max }));
         }
         if bounds.last_gap.contains(&request.from) {
-            return Ok(ReadOutcome::NoneMatched {
+            return Ok(Ok(ReadOutcome::NoneMatched {
                 next: max,
                 min,
                 max,
-            });
+            }));
         }
         if let Filter::Sql(sql) = request.filter {
             return self.read_by_properties(request, sql, &bounds);
         }
         let Some((picks, next)) = self.select(request, &bounds)? else {
-            return Ok(ReadOutcome::WouldBlock);
+            return Ok(Err(Need::Disk));
         };
         // The selection includes messages that were applied after the bounds were read. With the
         // earlier end, a client would compute a negative lag.
         let max = max.max(next);
         if picks.is_empty() {
-            return Ok(ReadOutcome::NoneMatched { next, min, max });
+            return Ok(Ok(ReadOutcome::NoneMatched { next, min, max }));
         }
-        if !(request.admits)(total_bytes(&picks)) {
-            return Ok(ReadOutcome::WouldBlock);
+        if total_bytes(&picks) > request.allowance {
+            return Ok(Err(Need::Bytes(total_bytes(&picks))));
         }
         let records = self.fetch(
             request.topic,
@@ -158,51 +160,57 @@ impl Shared {
             let key = (bounds.incarnation, request.queue);
             self.readers.advance(key, request.from..next, load);
         }
-        Ok(match records {
-            None => ReadOutcome::WouldBlock,
-            Some(records) => ReadOutcome::Found {
-                records,
-                count: picks.len(),
-                next,
-                min,
-                max,
-            },
-        })
+        Ok(records.ok_or(Need::Disk).map(|records| ReadOutcome::Found {
+            records,
+            count: picks.len(),
+            next,
+            min,
+            max,
+        }))
     }
 
     /// Reads with an SQL92 filter. The index has no properties, so this reads every message, in
-    /// small batches, and keeps the matches.
+    /// small batches, and keeps the matches. Each batch must fit into the allowance too.
     fn read_by_properties(
         &self,
         request: &Request<'_>,
         sql: &Sql,
         bounds: &Bounds,
-    ) -> Result<ReadOutcome, StoreError> {
+    ) -> Result<Attempt, StoreError> {
         let (min, max, limits) = (bounds.min, bounds.max, request.limits);
         let mut budget = EXAMINED_BYTES_MAX / sql.comparisons().div_ceil(COMPARISONS_PER_READ);
         let (mut kept, mut count, mut next) = (BytesMut::new(), 0, request.from);
         'reading: while next < max && budget > 0 {
-            let kept_bytes = kept.len();
             let some = Request {
-                admits: &|bytes| (request.admits)(kept_bytes + bytes),
                 from: next,
                 filter: &Filter::All,
                 limits: ReadLimits {
-                    messages_max: 32,
+                    messages_max: BATCH_MESSAGES,
                     bytes_max: budget,
                 },
                 ..*request
             };
             let records = match self.read_queue(&some)? {
-                ReadOutcome::Found { records, .. } => records,
+                Ok(ReadOutcome::Found { records, .. }) => records,
+                // With memory for only one batch, many matches would need a second attempt.
+                Err(Need::Bytes(bytes)) if next == request.from => {
+                    let batches =
+                        (max - next).unsigned_abs().div_ceil(BATCH_MESSAGES as u64) as usize;
+                    let all = bytes.saturating_mul(batches).min(limits.bytes_max);
+                    return Ok(Err(Need::Bytes(bytes.max(all))));
+                }
                 other if next == request.from => return Ok(other),
                 _ => break,
             };
             budget = budget.saturating_sub(records.len());
             for record in message::records(&records).into_iter().flatten() {
                 if sql.matches(record.properties()) {
-                    if count > 0 && kept.len() + record.len() > limits.bytes_max {
+                    let bytes = kept.len() + record.len();
+                    if count > 0 && bytes > limits.bytes_max {
                         break 'reading;
+                    }
+                    if bytes > request.allowance {
+                        return Ok(Err(Need::Bytes(limits.bytes_max)));
                     }
                     kept.extend_from_slice(record.bytes());
                     count += 1;
@@ -215,7 +223,7 @@ impl Shared {
         }
         // The queue may have grown during the read.
         let (records, max) = (kept.freeze(), max.max(next));
-        Ok(match count {
+        Ok(Ok(match count {
             0 => ReadOutcome::NoneMatched { next, min, max },
             _ => ReadOutcome::Found {
                 records,
@@ -224,7 +232,7 @@ impl Shared {
                 min,
                 max,
             },
-        })
+        }))
     }
 
     /// Returns the bounds of a queue, or `None` if the queue never held a message.

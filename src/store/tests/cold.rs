@@ -8,7 +8,7 @@ use super::world::{HOST, Message, Node, limits, stored};
 use crate::protocol::filter::Filter;
 use crate::protocol::message::Record;
 use crate::protocol::names::TIMER_TOPIC;
-use crate::store::{Command, ReadOutcome, StoreError, TimerKind, Wait};
+use crate::store::{Command, ReadOutcome, ReadRequest, StoreError, TimerKind, Wait};
 
 const COUNT: usize = 8;
 
@@ -27,11 +27,18 @@ fn at_offsets(node: &Node, offsets: &[i64], bytes_max: usize) -> Result<Vec<Byte
         .messages_at_offsets("orders", 0, offsets, bytes_max, HOST)
 }
 
-fn read(node: &Node, from: i64, wait: Wait) -> ReadOutcome {
-    let limits = limits(32, 1 << 20);
-    node.store
-        .read("orders", 0, from, limits, &Filter::All, HOST, wait)
-        .unwrap()
+fn read(node: &Node, from: i64, wait: Wait) -> Option<ReadOutcome> {
+    let request = ReadRequest {
+        topic: "orders",
+        queue: 0,
+        from,
+        limits: limits(32, 1 << 20),
+        filter: &Filter::All,
+        store_host: HOST,
+        wait,
+        allowance: usize::MAX,
+    };
+    node.store.read_queue(&request).unwrap().ok()
 }
 
 #[test]
@@ -71,7 +78,7 @@ fn few_reads_of_a_cached_backlog_wait_for_its_index() {
     let node = node.restart();
     let mut waits = 0;
     for from in (0..MESSAGES).step_by(32) {
-        if matches!(read(&node, from, Wait::No), ReadOutcome::WouldBlock) {
+        if read(&node, from, Wait::No).is_none() {
             waits += 1;
             read(&node, from, Wait::Yes);
         }

@@ -20,8 +20,18 @@ fn scan(node: &Node, queue: i32, limits: ReadLimits, filter: &Filter) -> (usize,
     found(node.read_limited("orders", queue, 0, limits, filter))
 }
 
-fn try_read(store: &Store, wait: Wait) -> Result<ReadOutcome, StoreError> {
-    store.read("orders", 0, 0, ALL, &Filter::All, HOST, wait)
+fn try_read(store: &Store, wait: Wait, allowance: usize) -> Attempt {
+    let request = ReadRequest {
+        topic: "orders",
+        queue: 0,
+        from: 0,
+        limits: ALL,
+        filter: &Filter::All,
+        store_host: HOST,
+        wait,
+        allowance,
+    };
+    store.read_queue(&request).unwrap()
 }
 
 fn only(tag: &str) -> Filter {
@@ -46,9 +56,7 @@ fn records_are_filled_in() {
     assert_eq!(record.queue_offset(), offset);
     assert_eq!(record.physical_offset(), position as i64);
     let other = std::net::SocketAddrV4::new([1, 2, 3, 4].into(), 5);
-    let outcome = node
-        .store
-        .read("orders", 1, 1, ALL, &Filter::All, other, Wait::No);
+    let outcome = node.store.read("orders", 1, 1, ALL, &Filter::All, other);
     let ReadOutcome::Found { records, .. } = outcome.unwrap() else {
         panic!("not found");
     };
@@ -205,25 +213,41 @@ fn a_read_never_spans_two_segments() {
 }
 
 #[test]
-fn an_uncached_read_returns_would_block() {
+fn a_read_returns_its_need_for_memory() {
     let mut node = node(300);
     for _ in 0..20 {
         stored(node.send(&Message::new("orders", 0, "m")));
     }
-    let read = |wait| try_read(&node.store, wait).unwrap();
+    let bytes = node.read_all("orders", 0).concat().len();
+    let read = |allowance| try_read(&node.store, Wait::Yes, allowance);
+    assert_eq!(read(bytes - 1).unwrap_err(), Need::Bytes(bytes));
+    assert_eq!(found(read(bytes).unwrap()).0, 20);
+}
+
+#[test]
+fn an_uncached_read_returns_its_need_for_the_disk() {
+    let mut node = node(300);
+    for _ in 0..20 {
+        stored(node.send(&Message::new("orders", 0, "m")));
+    }
+    let read = |wait| try_read(&node.store, wait, usize::MAX);
     node.log.cold.store(true, Ordering::Relaxed);
-    assert!(matches!(read(Wait::No), ReadOutcome::WouldBlock));
-    assert_eq!(found(read(Wait::Yes)).0, 20);
+    assert!(matches!(read(Wait::No), Err(Need::Disk)));
+    assert_eq!(found(read(Wait::Yes).unwrap()).0, 20);
     node.log.cold.store(false, Ordering::Relaxed);
-    assert_eq!(found(read(Wait::No)).0, 20);
+    assert_eq!(found(read(Wait::No).unwrap()).0, 20);
 
     // The read also would block if only the index file is uncached.
     let node = node.restart();
     node.files.set_cold(100);
-    let read = |wait| try_read(&node.store, wait).unwrap();
-    assert!(matches!(read(Wait::No), ReadOutcome::WouldBlock));
-    assert_eq!(found(read(Wait::Yes)).0, 20);
-    assert_eq!(found(read(Wait::No)).0, 20, "the blocks are cached now");
+    let read = |wait| try_read(&node.store, wait, usize::MAX);
+    assert!(matches!(read(Wait::No), Err(Need::Disk)));
+    assert_eq!(found(read(Wait::Yes).unwrap()).0, 20);
+    assert_eq!(
+        found(read(Wait::No).unwrap()).0,
+        20,
+        "the blocks are cached now"
+    );
 }
 
 #[test]
@@ -235,7 +259,7 @@ fn a_damaged_record_is_never_returned() {
     let length = node.read_all("orders", 0)[1].len() as u64;
     for at in position - 4..position + length {
         node.log.flip(at);
-        let read = try_read(&node.store, Wait::Yes);
+        let read = node.store.read("orders", 0, 0, ALL, &Filter::All, HOST);
         let Err(StoreError::Damaged { position: told, .. }) = read else {
             panic!("byte {at}: {read:?}");
         };
@@ -366,7 +390,7 @@ fn a_read_during_apply_ends_within_the_reported_bounds() {
         while end < sends {
             // Reading the last message again keeps every read on the path that selects messages.
             let from = (end - 1).max(0);
-            let outcome = store.read("orders", 0, from, ALL, &Filter::All, HOST, Wait::Yes);
+            let outcome = store.read("orders", 0, from, ALL, &Filter::All, HOST);
             if let ReadOutcome::Found { next, max, .. } = outcome.unwrap() {
                 assert!(next <= max, "the next offset {next} is beyond {max}");
                 end = next;

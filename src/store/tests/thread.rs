@@ -26,7 +26,7 @@ fn append(log: &FakeLog, machine: &mut Machine, build: impl FnOnce(&mut EntryBui
 
 fn read(store: &Store, from: i64) -> (Bytes, i64) {
     let limits = limits(1_000, 1 << 30);
-    let outcome = store.read("orders", 0, from, limits, &Filter::All, HOST, Wait::Yes);
+    let outcome = store.read("orders", 0, from, limits, &Filter::All, HOST);
     match outcome.unwrap() {
         ReadOutcome::Found { records, next, .. } => (records, next),
         other => panic!("{other:?}"),

@@ -161,7 +161,7 @@ impl Node {
         filter: &Filter,
     ) -> ReadOutcome {
         self.store
-            .read(topic, queue, from, limits, filter, HOST, Wait::Yes)
+            .read(topic, queue, from, limits, filter, HOST)
             .unwrap()
     }
 

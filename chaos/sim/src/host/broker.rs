@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorumlog::broker::Node;
 use quorumlog::node::RunningNode;
 use quorumlog::protocol::filter::Filter;
-use quorumlog::store::{ClockState, ReadLimits, ReadOutcome, Store, StoreError, Wait};
+use quorumlog::store::{ClockState, ReadLimits, ReadOutcome, Store, StoreError};
 use quorumlog_chaos::wire::{Record, RecordError, decode_records};
 use quorumlog_raft::{Group, Role, Status};
 
@@ -65,7 +65,7 @@ impl NodeHandles {
         let host = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
         let read = self
             .store
-            .read(topic, queue, from, limits, &Filter::All, host, Wait::Yes);
+            .read(topic, queue, from, limits, &Filter::All, host);
         match read? {
             ReadOutcome::Found { records, next, .. } if next > from => Ok((records, next)),
             other => Err(ReadError::NoProgress(from, other)),

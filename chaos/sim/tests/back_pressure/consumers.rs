@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use quorumlog::protocol::message::split_records;
 use quorumlog_chaos::wire::{Pull, Subject};
+use quorumlog_sim::host::tcp::Interface;
 
 use super::*;
 
@@ -23,13 +25,17 @@ fn start_with_small_buffers(keys: &str) -> Testbed {
     group
 }
 
-/// Sends a request from a machine of its own, which receives `bytes_per_ms`. The result is the
-/// length of the response's body, and the time.
-fn call(group: &mut Testbed, node: usize, client: u8, bytes_per_ms: usize, request: Frame) -> Call {
-    let machine = FIRST_MACHINE + usize::from(client);
-    let network = group.network();
-    let interface = network.attach(machine, [10, 7, 0, client].into(), false);
+/// Adds the machine of a client, which receives `bytes_per_ms` from `node`.
+fn attach(group: &Testbed, node: usize, client: u8, bytes_per_ms: usize) -> Interface {
+    let (network, machine) = (group.network(), FIRST_MACHINE + usize::from(client));
     network.set_bandwidth(group.machine(node), machine, Some(bytes_per_ms));
+    network.attach(machine, [10, 7, 0, client].into(), false)
+}
+
+/// Sends a request from a machine of its own. The result is the length of the response's body, and
+/// the time.
+fn call(group: &mut Testbed, node: usize, client: u8, bytes_per_ms: usize, request: Frame) -> Call {
+    let interface = attach(group, node, client, bytes_per_ms);
     let address = group.address(node);
     group.spawn(async move {
         let connection = connect(&interface, address).await.unwrap();
@@ -107,7 +113,12 @@ fn consumers_that_read_keep_their_connections() {
 
 /// A dropped response could not be fetched again after its invisible time.
 #[test]
-fn a_follower_fetches_the_messages_of_each_pop_once() {
+fn a_follower_fetches_the_messages_of_each_poll_once() {
+    fetch_once(pull);
+    fetch_once(pop);
+}
+
+fn fetch_once(poll: fn(u8) -> Frame) {
     let mut group = start_with_small_buffers(SMALL_LIMIT);
     let [leader, follower] = [LEADER, FOLLOWER].map(|node| group.address(node).ip());
     let bytes = Arc::new(AtomicUsize::new(0));
@@ -117,7 +128,7 @@ fn a_follower_fetches_the_messages_of_each_pop_once() {
             sent.fetch_add(written.bytes.len(), Relaxed);
         }
     });
-    for poll in fan_out(&mut group, FOLLOWER, |_| FAST / 4, pop) {
+    for poll in fan_out(&mut group, FOLLOWER, |_| FAST / 4, poll) {
         assert!(group.join(&poll).unwrap().0 > MIB);
     }
     assert_eq!(bytes.load(Relaxed) / MIB, 61, "60 responses and one entry");
@@ -160,6 +171,86 @@ fn ordinary_pulls_pass_large_responses_that_wait() {
                 "{length} B in {time:?}"
             );
         }
+    }
+}
+
+/// Starts a consumer that keeps 32 pulls of 256 KiB in flight, and receives `bytes_per_ms`.
+fn read_slowly(
+    group: &mut Testbed,
+    node: usize,
+    client: u8,
+    bytes_per_ms: usize,
+) -> Rc<Cell<usize>> {
+    let interface = attach(group, node, client, bytes_per_ms);
+    let (address, received) = (group.address(node), Rc::new(Cell::new(0)));
+    let counted = received.clone();
+    group.spawn(async move {
+        let connection = connect(&interface, address).await.unwrap();
+        let connection = connection.with_timeout(Duration::from_secs(30));
+        let repeat = |_| async {
+            loop {
+                let response = connection.call(pull(client)).await.unwrap();
+                counted.set(counted.get() + response.body.len());
+            }
+        };
+        join_all((0..32).map(repeat)).await;
+    });
+    received
+}
+
+/// The limit of the buffers is the default on a machine with 2 GiB.
+fn pull_beside_slow_consumers(node: usize, consumers: u8, bytes_per_ms: usize) {
+    let mut group = start_with_small_buffers("maxClientBufferBytes=134217728\n");
+    write(&mut group, Topic::new("large", 1).request());
+    let message = Message::new("large", 0, "key", vec![0; 255 << 10]);
+    write(&mut group, send_request(&message));
+    write(&mut group, send(32 << 10));
+    let slow = (1..=consumers).map(|client| read_slowly(&mut group, node, client, bytes_per_ms));
+    let slow: Vec<_> = slow.collect();
+    group.run_for(1000);
+    let mut times = Vec::new();
+    for client in 100..121 {
+        let request = Pull::new("g", "t", 0, 1).request();
+        let pulled = call(&mut group, node, client, FAST, request);
+        times.push(group.join(&pulled).unwrap().1);
+        group.run_for(100);
+    }
+    times.sort_unstable();
+    assert!(times[10].as_millis() < 50, "at node {node}: {times:?}");
+    for received in slow {
+        assert!(received.get() >= bytes_per_ms * 2000, "{received:?} bytes");
+    }
+}
+
+#[test]
+fn a_prompt_consumer_does_not_wait_for_slow_consumers_at_the_leader() {
+    pull_beside_slow_consumers(LEADER, 10, 2100);
+    pull_beside_slow_consumers(LEADER, 30, 525);
+}
+
+#[test]
+fn a_prompt_consumer_does_not_wait_for_slow_consumers_at_a_follower() {
+    pull_beside_slow_consumers(FOLLOWER, 10, 2100);
+    pull_beside_slow_consumers(FOLLOWER, 30, 525);
+}
+
+#[test]
+fn a_pull_gets_the_batch_that_it_asks_for() {
+    let mut group = start("");
+    let backlog = spawn(&mut group, LEADER, async |client: &Client| {
+        join_all((0..1100).map(|_| client.request(send(1)))).await;
+    });
+    group.join(&backlog).assert_acknowledged_within(1000);
+    for node in [LEADER, FOLLOWER] {
+        let pulls = spawn(&mut group, node, async |client: &Client| {
+            for (asked, expected) in [(10, 10), (512, 512), (2000, 1024)] {
+                let pull = Pull::new("g", "t", 0, 0).request();
+                let response = client.connection.call(pull.with("maxMsgNums", asked)).await;
+                let records = split_records(response.unwrap().body);
+                assert_eq!(records.count(), expected);
+            }
+        });
+        group.join(&pulls);
     }
 }
 

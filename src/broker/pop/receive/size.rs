@@ -1,15 +1,9 @@
 //! The size of a pop's response before it is read, for the memory of the node that forwards it.
 
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
-
-use tokio::time::timeout;
-
 use super::{Plan, filter_of, source_of};
 use crate::api::ClientRequest;
 use crate::broker::pop::{Pops, rules};
 use crate::cluster::request::Request;
-use crate::limits::WAITING_POP_BYTES_MAX;
 use crate::protocol::filter::Filter;
 use crate::store::ReadLimits;
 use crate::store::format::pop::PopQueue;
@@ -17,8 +11,6 @@ use crate::store::state::popped::Available;
 
 /// The most queues with messages that an estimate examines.
 const QUEUES_MAX: usize = 8;
-/// A slow disk at a follower delays a pop by at most this time.
-const ESTIMATE_WITHIN: Duration = Duration::from_millis(200);
 
 /// Estimates the bytes of records with which the leader would respond to a pop now.
 pub(crate) async fn expected_bytes(node: &Pops, request: &Request) -> Option<usize> {
@@ -41,25 +33,10 @@ pub(crate) async fn expected_bytes(node: &Pops, request: &Request) -> Option<usi
             .filter(is_new)
             .map(|id| plan.unread(PopQueue::Topic(id), limits)),
     );
-    let bytes = timeout(ESTIMATE_WITHIN, plan.bytes(&queues, limits, &filter)).await;
-    Some(bytes.unwrap_or(limits.bytes_max))
+    Some(plan.bytes(&queues, limits, &filter).await)
 }
 
 impl Plan<'_> {
-    /// Returns whether a forwarded long poll must end without the messages of `claims`. Its node
-    /// has not reserved their memory, and will ask again when it has.
-    pub(super) async fn needs_reservation(
-        &self,
-        claims: &[(PopQueue, Available)],
-        limits: ReadLimits,
-        filter: &Filter,
-    ) -> bool {
-        self.request.forwarded_by.is_some()
-            && !self.request.long_poll().is_zero()
-            && self.has_waited.load(Relaxed)
-            && Box::pin(self.bytes(claims, limits, filter)).await > WAITING_POP_BYTES_MAX
-    }
-
     /// Returns the largest size of a response that begins with any of the first `queues`.
     async fn bytes(
         &self,

@@ -1,75 +1,78 @@
 //! The memory for the responses to forwarded reads.
 //!
-//! This node learns the size of a response only when it arrives, and must keep reading its link. If
-//! the response does not fit, the node drops it, waits for that much memory, and asks again. A
-//! repeated pop gets the messages of its earlier copy, but only within their invisible time.
+//! This node learns the size of a response only when it arrives, and must keep reading its link. It
+//! therefore reserves an estimate from its own copy of the queues before each call.
 //!
-//! Estimates from this node's state make that rare. A pop reserves its estimate before its call.
-//! While it waits at the leader it has no reservation, so the leader ends it instead of granting a
-//! large response. It is then parked. A pull cancels its call if its estimate does not fit.
+//! A poll that waits at the leader has no reservation, because idle polls would fill the window of
+//! their connection. The leader ends such a poll instead of building a large response, and this
+//! node asks again with a reservation.
+//!
+//! The estimate is too low only if this node lags. A response that then does not fit is dropped and
+//! requested again. A repeated pop gets the same messages only within their invisible time, so the
+//! response to a pop may overdraw the memory first.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::{Instant, timeout};
+
 use super::Pending;
-use crate::api::{ClientResponse, Outcome};
-use crate::cluster::request::Request;
-use crate::cluster::router::state::Router;
+use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
+use crate::cluster::router::state::PollClaim;
 use crate::limits::ResponseMemory;
 
-/// The interval at which a forwarded pull estimates its response while other reads wait for memory.
-const ESTIMATE_INTERVAL: Duration = Duration::from_millis(100);
+/// A slow disk at this node delays a forwarded read by at most this time.
+const ESTIMATE_WITHIN: Duration = Duration::from_millis(200);
+/// The estimate after that time: the byte limit of a forwarded pull or pop.
+const ASSUMED_BYTES: usize = 256 * 1024;
 
 impl<N: Send + Sync> Pending<N> {
-    pub(super) fn memory(&mut self) -> Arc<ResponseMemory> {
-        let create = || self.request.response_memory(&self.router.cluster.limits);
-        self.memory.get_or_insert_with(create).clone()
+    /// Returns the bytes of records that the leader's next response is expected to have.
+    pub(super) async fn expected_bytes(&mut self) -> usize {
+        if let Some(bytes) = self.dropped_bytes.take() {
+            return bytes;
+        }
+        let router = &self.router;
+        let estimate = (router.observers.response_bytes)(&router.node, &self.request);
+        let estimate = timeout(ESTIMATE_WITHIN, estimate).await;
+        estimate.map_or(ASSUMED_BYTES, |bytes| bytes.unwrap_or(0))
     }
 
-    /// Returns the leader's outcome if there is memory for its records.
+    /// Reserves `bytes` for the leader's response. A wait gives up the `claim`, because another
+    /// member of the consumer group may have the memory.
+    pub(super) async fn reserve(
+        &mut self,
+        bytes: usize,
+        claim: &mut PollClaim<'_>,
+    ) -> Result<ResponseMemory, Refusal> {
+        let limits = &self.router.cluster.limits;
+        let mut memory = self.request.response_memory(limits);
+        if !memory.try_grow(bytes) {
+            *claim = None;
+            self.request.wait_for(&mut memory, bytes).await?;
+            self.request.resume(Instant::now());
+        }
+        Ok(memory)
+    }
+
+    /// Returns the leader's outcome, unless there is no memory for its records.
     pub(super) fn keep(
         &mut self,
         mut outcome: Outcome,
-        memory: &ResponseMemory,
+        mut memory: ResponseMemory,
     ) -> Option<Outcome> {
         if let Some(records) = outcome.as_mut().ok().and_then(ClientResponse::records_mut) {
-            if !memory.try_grow(records.len()) {
+            let fits = match self.request.body.kind() {
+                RequestKind::Pop => memory.try_overdraw(records.len()),
+                _ => memory.try_grow(records.len()),
+            };
+            if !fits {
                 self.has_lost_copy = true;
+                self.dropped_bytes = Some(records.len());
+                self.request.resume(Instant::now());
                 return None;
             }
-            memory.attach(records, self.request.channel.as_ref());
+            memory.attach(records);
         }
         Some(outcome)
     }
-
-    /// Returns `None` if a pop must wait for memory.
-    pub(super) async fn reserve_for_pop(&mut self) -> Option<()> {
-        if !self.is_pop() {
-            return Some(());
-        }
-        let bytes = estimate(&self.router, &self.request).await;
-        self.memory().try_grow(bytes).then_some(())
-    }
-
-    /// Resolves when the response to a forwarded pull would not fit, by this node's state.
-    pub(super) fn lacks_memory(&self, memory: &ResponseMemory) -> impl Future<Output = ()> {
-        let (router, request) = (&self.router, &self.request);
-        async move {
-            loop {
-                memory.shortage().await;
-                if !memory.try_grow(estimate(router, request).await) {
-                    return;
-                }
-                // The pull may keep waiting at the leader, if its filter rejects these messages.
-                memory.shrink(0);
-                tokio::time::sleep(ESTIMATE_INTERVAL).await;
-            }
-        }
-    }
-}
-
-/// Returns the bytes of records that this node's state has for `request`.
-async fn estimate<N>(router: &Router<N>, request: &Request) -> usize {
-    let bytes = (router.observers.response_bytes)(&router.node, request).await;
-    bytes.unwrap_or(0)
 }

@@ -1,4 +1,5 @@
-//! Long polls that wait at a follower, because a peer link has too few calls for all of them.
+//! Long polls that wait at a follower, because a peer link has too few calls for all of them, or
+//! because their response needs a reservation of memory.
 //!
 //! 1. The follower forwards the poll without a wait. Any response but an empty one ends the poll.
 //! 2. The follower waits until it has applied the state that the empty response reflects.
@@ -18,13 +19,13 @@ use std::time::Duration;
 use quorumlog_raft::{NodeId, Refusal as LogRefusal};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Pending, revoked};
+use super::{Pending, Start, revoked};
 use crate::api::{ClientRequest, ClientResponse, Outcome};
 use crate::cluster::Cluster;
 use crate::cluster::poll_calls::{Occasion, Turn};
 use crate::cluster::request::Request;
 use crate::cluster::router::state::{PollClaim, Router};
-use crate::limits::{Permit, ResponseMemory};
+use crate::limits::Permit;
 use crate::protocol::names::is_system_group;
 
 /// The interval at which a follower that lags repeats a poll.
@@ -44,23 +45,25 @@ const CONGESTED: &str = "too many polls need a call to the leader; check the lea
 
 impl<N: Send + Sync> Pending<N> {
     /// Serves a long poll with calls that do not wait at `leader`. Returns `None` if another step
-    /// must follow. `first` is the outcome of step 1, if that has been done.
+    /// must follow.
     pub(super) async fn serve_parked(
         &mut self,
         leader: NodeId,
-        mut first: Option<Outcome>,
+        mut start: Start,
     ) -> Option<Outcome> {
         let _memory = self.admit_parked()?;
         let router = self.router.clone();
         let until = self.request.arrived + self.request.long_poll();
         let mut claim = None;
-        let mut occasion = Occasion::Routine;
+        let mut is_woken = false;
         let mut next_wake = self.request.arrived;
         loop {
             // The future is boxed to keep a parked poll small.
-            let outcome = match first.take() {
-                Some(outcome) => outcome,
-                None => Box::pin(self.ask_in_turn(leader, occasion, &mut claim)).await?,
+            let outcome = match start {
+                Start::Park(empty) => Ok(empty),
+                Start::Call { bytes } => {
+                    Box::pin(self.ask_in_turn(leader, bytes, is_woken, &mut claim)).await?
+                }
             };
             let empty = match outcome {
                 Ok(response) if response.is_empty() && Instant::now() < until => response,
@@ -72,18 +75,20 @@ impl<N: Send + Sync> Pending<N> {
             }
             let request = &self.request;
             let index = router.cluster.forwarding.monotonic_read_index();
-            (occasion, claim) = tokio::select! {
+            (is_woken, claim) = tokio::select! {
                 biased;
                 refusal = revoked(&router, self.endpoint, request, &mut self.user_changes) => {
                     return Some(Err(refusal));
                 }
-                () = sleep_until(until) => (Occasion::Routine, None),
-                next = park(&router, request, &empty, claim, next_wake) => (Occasion::Woken, next),
+                () = sleep_until(until) => (false, None),
+                next = park(&router, request, &empty, claim, next_wake) => (true, next),
             };
             if is_group_deleted(&router.cluster, request, index) {
                 return Some(Ok(empty));
             }
             next_wake = Instant::now() + WAKE_INTERVAL;
+            let bytes = Box::pin(self.expected_bytes()).await;
+            start = Start::Call { bytes };
         }
     }
 
@@ -105,15 +110,23 @@ impl<N: Send + Sync> Pending<N> {
     async fn ask_in_turn(
         &mut self,
         leader: NodeId,
-        occasion: Occasion,
+        bytes: usize,
+        is_woken: bool,
         claim: &mut PollClaim<'_>,
     ) -> Option<Outcome> {
+        let memory = match self.reserve(bytes, claim).await {
+            Ok(memory) => memory,
+            Err(refusal) => return Some(Err(refusal)),
+        };
+        let occasion = match is_woken || bytes > 0 {
+            true => Occasion::Woken,
+            false => Occasion::Routine,
+        };
         let router = self.router.clone();
-        let memory = self.memory();
         let give_up = self.request.deadline + self.request.long_poll();
         let turn = tokio::select! {
             biased;
-            turn = take_turn(&router.cluster, &self.request, occasion, claim, &memory) => turn,
+            turn = take_turn(&router.cluster, occasion) => turn,
             () = sleep_until(give_up) => None,
         };
         self.request.resume(Instant::now());
@@ -128,38 +141,22 @@ impl<N: Send + Sync> Pending<N> {
         if !is_same_leader {
             return None;
         }
-        self.reserve_for_pop().await?;
         // The future is boxed, because thousands of polls can wait for their turn.
-        let outcome = Box::pin(self.ask_leader(leader, Duration::ZERO)).await;
+        let outcome = Box::pin(self.ask_leader(leader, Duration::ZERO, memory)).await;
         // A large response can time out on a slow link. The next call gets the rest of the poll.
         self.request.resume(Instant::now());
         outcome
     }
 }
 
-/// Waits until a call is free and the client reads its responses. One large message would otherwise
-/// be buffered for each of the client's polls.
-async fn take_turn<'a>(
-    cluster: &'a Cluster,
-    request: &Request,
-    occasion: Occasion,
-    claim: &mut PollClaim<'_>,
-    memory: &ResponseMemory,
-) -> Option<Turn<'a>> {
-    loop {
-        let begun = Instant::now();
-        let turn = cluster.forwarding.poll_calls.turn(occasion).await?;
-        if begun.elapsed() >= SLOW_TURN {
-            warn_of_delay(cluster, CONGESTED);
-        }
-        if !request.is_backlogged() {
-            return Some(turn);
-        }
-        drop(turn);
-        *claim = None;
-        memory.shrink(0);
-        request.wait_drained().await;
+/// Waits until a call is free.
+async fn take_turn(cluster: &Cluster, occasion: Occasion) -> Option<Turn<'_>> {
+    let begun = Instant::now();
+    let turn = cluster.forwarding.poll_calls.turn(occasion).await?;
+    if begun.elapsed() >= SLOW_TURN {
+        warn_of_delay(cluster, CONGESTED);
     }
+    Some(turn)
 }
 
 /// Waits until the leader should be asked again. `claim` belongs to the call that returned `empty`.

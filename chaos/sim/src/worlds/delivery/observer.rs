@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use quorumlog::protocol::filter::Filter;
 use quorumlog::protocol::names::DELETED_BEFORE_DELIVERY;
-use quorumlog::store::{Command, ReadLimits, ReadOutcome, Store, Wait};
+use quorumlog::store::{Command, ReadLimits, ReadOutcome, Store};
 use quorumlog_chaos::wire::{Record, decode_records};
 
 use super::grpc_messages;
@@ -101,7 +101,7 @@ impl Observer {
         let host = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
         queue.end = queue.end.clamp(min, end);
         while queue.end < end {
-            let read = store.read(topic, id, queue.end, LIMITS, &Filter::All, host, Wait::Yes);
+            let read = store.read(topic, id, queue.end, LIMITS, &Filter::All, host);
             let Ok(ReadOutcome::Found { records, next, .. }) = read else {
                 return Err(format!("{read:?}"));
             };
