@@ -245,7 +245,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumer_group }} is more than 10 minutes behind in {{ $labels.topic }}"
-          description: "Check that the consumers are running, or add consumers."
+          description: "Check that the consumers are running. Add consumers, or raise pullBatchSize if they are idle."
       # The counter appears with the first dead letter, which increase() misses. Its whole value
       # counts if the node has just started, or if an earlier successful scrape lacked the series.
       - alert: QuorumlogDeadLetters

@@ -342,9 +342,9 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The backlog, relative to the machine's memory, above which a consumer is redirected \
              to a follower."),
         live("maxTransferCountOnMessageInMemory", DataNodes, number("messages", 1, INT),
-            Fixed("32"),
-            "The maximum number of messages in a pull response, wherever they are read from. \
-             Values above 1,024 mean 1,024."),
+            Fixed("1024"),
+            "The maximum number of messages in a pull response, wherever they are read from. A \
+             pull never gets more than it asks for. Values above 1,024 mean 1,024."),
         live("enablePropertyFilter", DataNodes, Flag, Fixed("false"),
             "Allows [SQL92 filters](protocol.md#sql92)."),
         live("useServerSideResetOffset", DataNodes, Flag, Fixed("true"),

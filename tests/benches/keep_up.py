@@ -135,7 +135,8 @@ def measure(system, row, seconds):
     topic = f"BenchJava{time.monotonic_ns()}"
     admin.create_topic(system.address("broker", system.leader()), topic, QUEUES)
     java = builds.java("java-5", system.out, jvm=["-Xms1g", "-Xmx1g"])
-    command = [*java, "clients.KeepUp", topic, str(row.in_flight), str(row.size)]
+    arguments = [topic, row.in_flight, row.size, row.kind == "java-batch"]
+    command = [*java, "clients.KeepUp", *map(str, arguments)]
     variables = os.environ | dict(NAMESRV_ADDR=system.target[1])
     cool = partial(drop_cache, system) if row.kind == "java-cold" else lambda: None
     pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

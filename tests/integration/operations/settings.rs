@@ -113,7 +113,7 @@ async fn max_transfer_count_limits_a_pull() {
         ..Pull::new("g", TOPIC, 0, 0)
     };
     let count = async |_| broker.pull(&pull).await.expect("messages").records.len();
-    assert_eq!(count(String::new()).await, 32);
+    assert_eq!(count(String::new()).await, 50);
     let key = "maxTransferCountOnMessageInMemory";
     alternate(&broker, key, [("100", 50), ("10", 10)], count).await;
 }

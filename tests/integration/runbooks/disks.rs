@@ -1,4 +1,4 @@
-//! Replacing a disk, and freeing disk space.
+//! Replacing a disk, freeing disk space, and a backlog that retention threatens.
 
 use std::time::Instant;
 
@@ -215,5 +215,35 @@ async fn salvage_nodes_that_lack_different_segments() {
         std::fs::read(dir.join("history")).expect("a summary")[..17].to_vec()
     };
     assert_eq!(log_id(&site[0].store), log_id(&site.scratch().join("n0")));
+    site.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
+async fn reduce_the_lag_of_a_consumer_group() {
+    let runbook = Runbook::of("Reduce the lag of a consumer group");
+    let mut site = Site::start(PAIR).await;
+    let master = site.connect(0).await;
+    master
+        .create_topic(&Topic::new("lagging", 1))
+        .await
+        .unwrap();
+    call_ok(
+        &master,
+        Frame::request(200).with_body(r#"{"groupName":"slow"}"#),
+    )
+    .await;
+    for _ in 0..3 {
+        put(&master, &Message::new("lagging", 0, "key", "body")).await;
+    }
+    let lag = runbook.code("quorumlog group lag").replace("GROUP", "slow");
+    for (offset, expected) in [(0, "3 messages behind"), (1, "2 messages behind")] {
+        master
+            .commit_offset("slow", "lagging", 0, offset)
+            .await
+            .unwrap();
+        let output = site.run(0, &lag).await;
+        assert!(output.contains(expected), "{output}");
+    }
     site.finish().await;
 }

@@ -19,9 +19,10 @@ import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 
 /**
- * A producer with automatic batches and a default push consumer, for tests/benches/keep_up.py.
+ * A producer with automatic batches and a push consumer, for tests/benches/keep_up.py.
  *
- * <p>Usage: KeepUp EMPTY_TOPIC IN_FLIGHT BYTES. Each input line "RATE MILLISECONDS CONSUMES" gets one line of JSON.
+ * <p>Usage: KeepUp EMPTY_TOPIC IN_FLIGHT BYTES LARGE_PULLS. Each input line "RATE MILLISECONDS CONSUMES" gets one line
+ * of JSON. Without large pulls, the consumer has the default settings.
  */
 public final class KeepUp {
     private static final long SECOND = 1_000_000_000;
@@ -62,7 +63,7 @@ public final class KeepUp {
         }
     }
 
-    private KeepUp(String topic, int inFlight, int bytes) throws Exception {
+    private KeepUp(String topic, int inFlight, int bytes, boolean hasLargePulls) throws Exception {
         this.topic = topic;
         this.bytes = bytes;
         producer.setAutoBatch(true);
@@ -72,6 +73,10 @@ public final class KeepUp {
         consumer = new DefaultMQPushConsumer(topic);
         consumer.setInstanceName("consumer");
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        if (hasLargePulls) {
+            consumer.setPullBatchSize(512);
+            consumer.setPullBatchSizeInBytes(1 << 20);
+        }
         consumer.subscribe(topic, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             messages.forEach(message -> received.add(ByteBuffer.wrap(message.getBody()).getLong()));
@@ -82,7 +87,8 @@ public final class KeepUp {
 
     public static void main(String[] arguments) {
         try (var input = new Scanner(System.in)) {
-            var load = new KeepUp(arguments[0], Integer.parseInt(arguments[1]), Integer.parseInt(arguments[2]));
+            var load = new KeepUp(arguments[0], Integer.parseInt(arguments[1]), Integer.parseInt(arguments[2]),
+                    Boolean.parseBoolean(arguments[3]));
             while (input.hasNext()) {
                 load.run(input.nextLong(), input.nextLong() * 1_000_000, input.nextBoolean());
             }
