@@ -1,4 +1,4 @@
-//! Finds topics and consumer groups whose order, type or retry settings differ between broker
+//! Finds topics and consumer groups whose order, type, permissions or retries differ between broker
 //! groups. A client takes such a setting from any one of the groups. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,20 +73,45 @@ pub(super) fn of_topic(topic: &TopicSettings) -> Profile {
         .collect()
 }
 
-pub(super) fn of_group(settings: &Value) -> Profile {
+/// Returns the settings of a consumer group that must be equal in all broker groups.
+fn of_group(settings: &Value) -> Profile {
     let defaults = [
+        ("consumeEnable", json!(true)),
+        ("consumeBroadcastEnable", json!(true)),
         ("consumeMessageOrderly", json!(false)),
+        ("notifyConsumerIdsChangedEnable", json!(true)),
         ("retryMaxTimes", json!(16)),
         ("retryQueueNums", json!(1)),
         ("groupRetryPolicy", json!({"type": "CUSTOMIZED"})),
     ];
     let factor = settings["attributes"][PRIORITY_FACTOR].as_str();
     let factor = factor.and_then(percentage).filter(|percent| *percent < 100);
+    let mut profile = changed(settings, defaults);
+    profile.extend(factor.map(|percent| (PRIORITY_FACTOR, percent.to_string())));
+    profile
+}
+
+/// Returns all settings of a consumer group that a copy must keep. Those beyond [`of_group`] name
+/// the replicas of one broker group, or have no effect on the delivery.
+pub(super) fn of_copied_group(settings: &Value) -> Profile {
+    let defaults = [
+        ("attributes", json!({})),
+        ("brokerId", json!(0)),
+        ("consumeFromMinEnable", json!(true)),
+        ("consumeTimeoutMinute", json!(15)),
+        ("groupSysFlag", json!(0)),
+        ("whichBrokerWhenConsumeSlowly", json!(1)),
+    ];
+    let mut profile = of_group(settings);
+    profile.extend(changed(settings, defaults));
+    profile
+}
+
+fn changed(settings: &Value, defaults: impl IntoIterator<Item = (&'static str, Value)>) -> Profile {
     defaults
         .into_iter()
         .filter(|(key, default)| !settings[key].is_null() && settings[key] != *default)
         .map(|(key, _)| (key, settings[key].to_string()))
-        .chain(factor.map(|percent| (PRIORITY_FACTOR, percent.to_string())))
         .collect()
 }
 
@@ -149,6 +174,16 @@ impl<'a> Comparison<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::body::groups::GroupSettings;
+
+    #[test]
+    fn a_copy_keeps_every_setting_of_a_consumer_group() {
+        let unset = json!(GroupSettings::parse(b"{}").unwrap());
+        for key in unset.as_object().unwrap().keys() {
+            let profile = of_copied_group(&json!({key: "changed"}));
+            assert_eq!(profile.contains_key(&**key), key != "groupName", "{key}");
+        }
+    }
 
     #[test]
     fn only_settings_with_another_effect_differ() {
@@ -170,6 +205,7 @@ mod tests {
                 json!({}),
                 "consumeMessageOrderly",
             ),
+            (json!({"consumeEnable": false}), json!({}), "consumeEnable"),
             (
                 json!({"retryMaxTimes": 3}),
                 json!({"retryMaxTimes": 4}),

@@ -98,9 +98,9 @@ impl Plan {
             }
         }
         for (name, present) in target.groups().await?.subscription_group_table {
-            let present = differences::of_group(&present);
+            let present = differences::of_copied_group(&present);
             if let Some(wanted) = self.groups.get(&name).filter(|_| !present.is_empty()) {
-                compare(GROUP, &name, differences::of_group(wanted), present);
+                compare(GROUP, &name, differences::of_copied_group(wanted), present);
             }
         }
         MoveError::join(found.into_iter().map(MoveError::Differs))
@@ -115,7 +115,7 @@ impl Plan {
         mut on_new_queues: impl FnMut(&str),
     ) -> Result<BTreeMap<String, TopicSettings>, MoveError> {
         let existing = target.groups().await?.subscription_group_table;
-        let has_defaults = |settings| differences::of_group(settings).is_empty();
+        let has_defaults = |settings| differences::of_copied_group(settings).is_empty();
         for (name, settings) in &self.groups {
             // A heartbeat may have created the group.
             if existing

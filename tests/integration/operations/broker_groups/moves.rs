@@ -103,6 +103,36 @@ async fn a_priority_topic_keeps_its_type_and_its_factor_in_a_new_group() {
     assert_eq!(group["attributes"]["priority.factor"], "80");
 }
 
+#[apply(simulated)]
+async fn the_settings_of_a_group_that_a_heartbeat_has_created_are_copied_or_reported() {
+    let site = Site::start(1).await;
+    site.create_topic("").await;
+    site.create_group("disabled", json!({"consumeEnable": false}))
+        .await;
+    site.create_group("tuned", json!({"brokerId": 2})).await;
+    let put = async |settings: Value| {
+        call_ok(
+            &site.new,
+            Frame::request(200).with_body(settings.to_string()),
+        )
+        .await;
+    };
+    put(json!({"groupName": "disabled", "retryMaxTimes": 3})).await;
+    assert_fails(site.add(&site.context()).await, "consumeEnable");
+
+    for group in ["disabled", "tuned"] {
+        put(json!({"groupName": group, "retryMaxTimes": 16})).await;
+    }
+    site.add(&site.context()).await.unwrap();
+    for group in ["disabled", "tuned"] {
+        let request = Frame::request(352).with("group", group);
+        assert_eq!(
+            json_of(&site.new, request.clone()).await,
+            json_of(&site.old, request).await
+        );
+    }
+}
+
 /// The false assumption is the deliberate bug for the other tests of broadcasting.
 #[apply(simulated)]
 async fn a_broadcasting_consumer_skips_messages_if_the_queues_open_early() {
