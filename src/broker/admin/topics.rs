@@ -209,6 +209,16 @@ fn requested_topic(
                 asked.perm
             ))
         })?;
+    let stored = before.as_ref().map_or("", |topic| &topic.attributes);
+    let is_priority = attributes::is_priority(&merge_topic_attributes(stored, asked.attributes));
+    // A topic without read queues delivers nothing, which is the purpose of that setting.
+    if is_priority && (1..asked.write_queue_nums).contains(&asked.read_queue_nums) {
+        return Err(invalid(format!(
+            "a priority topic with {} write queues needs as many read queues, or its most urgent \
+             levels are not delivered: raise readQueueNums, or lower writeQueueNums",
+            asked.write_queue_nums
+        )));
+    }
     Ok(TopicConfig {
         name: asked.topic.to_string(),
         read_queues: queues("readQueueNums", asked.read_queue_nums)?,

@@ -33,7 +33,12 @@ pub(super) fn level(priority: Option<&str>, topic: &TopicConfig) -> Result<Optio
         let remark = format!("the priority ({name}) must be a number from 0 on, but is {text:?}");
         return Err(Cause::IllegalMessage.refusal(remark));
     };
-    Ok(Some(priority.min(topic.write_queues as i32 - 1)))
+    // An import or an earlier release can have created more write queues than read queues.
+    let levels = match topic.read_queues {
+        0 => topic.write_queues,
+        read_queues => topic.write_queues.min(read_queues),
+    };
+    Ok(Some(priority.min(levels as i32 - 1)))
 }
 
 /// Like [`level`], for all messages of a batch. A batch is stored in one queue, so they must agree.
@@ -56,6 +61,16 @@ pub(super) fn level_of_batch(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_urgent_message_gets_a_queue_that_consumers_read() {
+        let topic = TopicConfig {
+            read_queues: 2,
+            attributes: "+message.type=PRIORITY".into(),
+            ..TopicConfig::plain("t", 4, 6)
+        };
+        assert_eq!(level(Some("3"), &topic), Ok(Some(1)));
+    }
 
     #[test]
     fn a_priority_selects_a_queue_only_in_a_priority_topic() {

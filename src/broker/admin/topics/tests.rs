@@ -35,6 +35,32 @@ fn a_topic_is_created_as_requested() {
 }
 
 #[test]
+fn every_level_of_a_priority_topic_needs_a_read_queue() {
+    const RANKED: &str = "+message.type=PRIORITY";
+    for (stored, changes, read_queues, wanted) in [
+        ("", RANKED, 2, 29),
+        (RANKED, "", 2, 29),
+        (RANKED, "", 4, 0),
+        (RANKED, "", 8, 0),
+        (RANKED, "", 0, 0),
+        ("", "", 2, 0),
+    ] {
+        let before = TopicConfig {
+            attributes: stored.into(),
+            ..TopicConfig::plain("t", 4, 6)
+        };
+        let ask = CreateTopic {
+            read_queue_nums: read_queues,
+            write_queue_nums: 4,
+            attributes: changes,
+            ..asked("t")
+        };
+        let found = code(requested_topic(&ask, Some(before), &config()));
+        assert_eq!(found, wanted, "{stored} {changes} {read_queues}");
+    }
+}
+
+#[test]
 fn names_counts_permissions_and_attributes_are_checked() {
     let config = config();
     for (topic, wanted) in [
