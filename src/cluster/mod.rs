@@ -32,7 +32,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorumlog_raft::group::LAG_MAX;
+use quorumlog_raft::group::{LAG_MAX, Progress};
 use quorumlog_raft::tasks::{Spawner, Tasks};
 use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, Role, View, WriteKind, is_remote};
 use serde::de::DeserializeOwned;
@@ -503,8 +503,10 @@ impl Cluster {
         let connectivity = self.group.connectivity();
         let is_calling = |leader: NodeId| connectivity.callers().contains(&leader);
         let is_ready = self.group.view().borrow().ready;
+        let progress = self.group.progress();
         let facts = Facts {
-            progress: self.group.progress(),
+            progress,
+            has_incomplete_log: progress != Progress::Current && self.group.has_incomplete_log(),
             left_behind: self.left_behind(),
             has_replayed: self.has_replayed(),
             is_starting: self.reads.started.elapsed() < LAG_MAX,

@@ -453,6 +453,17 @@ impl Group {
         commits.lock().progress(applied, Instant::now())
     }
 
+    /// Returns whether this node knows that its log lacks committed entries, other than the last
+    /// few that any replica can lack when its leader fails.
+    pub fn has_incomplete_log(&self) -> bool {
+        let last = self.inner.log.ends().appended.map_or(0, |id| id.index);
+        let commits = &self.inner.connectivity.leader_contact.commits;
+        let has_replayed = self.inner.view.borrow().replayed;
+        let was_behind = commits.lock().was_behind(last);
+        was_behind
+            || (!has_replayed && (self.needs_resync() || self.connectivity().has_peer_beyond(last)))
+    }
+
     /// Returns the voters, or the configured peers while the log of this node is empty.
     pub fn expected_voters(&self) -> Vec<NodeId> {
         match self.inner.view.borrow().voters.as_slice() {

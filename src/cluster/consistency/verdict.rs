@@ -24,6 +24,8 @@ pub(in crate::cluster) struct Facts {
     pub is_leaderless: bool,
     /// Whether a responding data node has committed entries that this node has not applied.
     pub has_newer_peer: bool,
+    /// Whether the node knows that its log lacks old committed entries.
+    pub has_incomplete_log: bool,
     /// Whether the node's writes reach a leader.
     pub has_write_stream: bool,
     /// Whether the node verifies logins, or needs none.
@@ -203,6 +205,13 @@ impl Facts {
             Ok(Usable::Current) if self.progress == Progress::Current => Knowledge::Current,
             // A partial replay would revive the users and the passwords of the past.
             Err(_) if !self.has_replayed && !self.is_leaderless => Knowledge::Loading,
+            // No leader checks this node's requests, and the missing entries may delete a user. A
+            // remote replica is expected to lag.
+            Ok(Usable::LastKnown)
+                if self.has_incomplete_log && !(self.is_remote && self.has_replayed) =>
+            {
+                Knowledge::Loading
+            }
             _ => Knowledge::LastKnown,
         }
     }
@@ -246,6 +255,7 @@ mod tests {
             is_starting: has("starting"),
             is_leaderless: has("leaderless"),
             has_newer_peer: has("newer-peer"),
+            has_incomplete_log: has("incomplete"),
             has_write_stream: !has("no-stream"),
             has_users: !has("no-users"),
             is_remote: has("remote"),
@@ -325,6 +335,10 @@ mod tests {
             ("behind replaying leaderless", "Starting LastKnown ok ok"),
             ("bypassed", "Bypassed LastKnown Bypassed Bypassed"),
             ("leaderless", "NoLeader LastKnown ok ok"),
+            ("leaderless incomplete", "NoLeader Loading ok ok"),
+            ("unknown replaying incomplete", "Starting Loading ok ok"),
+            ("behind incomplete", "Behind LastKnown Behind Behind"),
+            ("remote leaderless incomplete", "NoLeader LastKnown ok ok"),
             ("unknown", "NoLeader LastKnown ok ok"),
             ("unknown newer-peer", "NoLeader LastKnown ok Behind"),
             ("unknown replaying", "Starting LastKnown ok ok"),

@@ -6,7 +6,8 @@
 //! is wrong, so it reports a failure as temporary. The same applies to a node that falls behind, or
 //! loses its leader, after the replay.
 //!
-//! Before the replay ends, a node also refuses each user that its unapplied entries change.
+//! Before the replay ends, a node also refuses each user that its unapplied entries change. A node
+//! without a leader that knows that its log is incomplete accepts no login.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ const LOGIN_FAILED: &str =
 /// How much this node knows about the users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Knowledge {
-    /// The node is replaying its log.
+    /// The node is replaying its log, or knows that its log is incomplete.
     Loading,
     /// The users may have changed without this node.
     LastKnown,

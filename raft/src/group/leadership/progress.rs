@@ -49,6 +49,12 @@ impl CommitHistory {
         }
     }
 
+    /// Returns whether the node was [`Progress::Behind`] when a leader last worked, and lacks
+    /// entries of that time in a log that ends at the index `last`.
+    pub fn was_behind(&self, last: u64) -> bool {
+        self.is_behind && self.samples.back().is_some_and(|(_, index)| *index > last)
+    }
+
     /// Returns the progress of a node that has applied the log up to the index `applied`.
     pub fn progress(&mut self, applied: u64, now: Instant) -> Progress {
         if self

@@ -337,6 +337,24 @@ async fn the_last_node_returns_routes_and_refusals_after_a_restart() {
     assert_eq!(code, Code::Ok as i32);
 }
 
+#[apply(simulated)]
+async fn the_last_node_revives_no_deleted_user_if_it_knows_that_its_log_is_incomplete() {
+    for absence in [Absence::Wiped, Absence::Killed, Absence::Paused] {
+        let mut held = Held::start(absence, true).await;
+        let third = 3 - held.leader - held.follower;
+        held.cluster.kill(&[held.leader, third]);
+        // Only the marker of a refill outlasts a restart.
+        if absence == Absence::Wiped {
+            held.cluster.kill(&[held.follower]);
+            held.cluster.spawn(held.follower);
+        }
+        sleep(Duration::from_secs(20)).await;
+        let gone = connect(&identity("gone"), held.cluster.address(held.follower)).await;
+        let found = format!("{:?}", gone.query_messages(TOPIC, "k").await);
+        assert!(found.contains("cannot verify the credentials"), "{found}");
+    }
+}
+
 /// A refilling node votes only if all nodes have responded since its start, so no leader follows.
 #[apply(simulated)]
 async fn a_refill_without_a_leader_revives_no_deleted_user() {
