@@ -352,6 +352,10 @@ registry! {
     NarrowPathOverfilled = "narrow-path-overfilled";
     /// A write is refused because another write of its batch has timed out.
     NeighbourRefused = "neighbour-refused";
+    /// An orderly consumer is forced to rebalance after a reconnection.
+    OrderlyForced = "orderly-forced";
+    /// A consumer is forced to rebalance although a queue of its group has no offset.
+    ForcedWithoutOffset = "forced-without-offset";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

@@ -96,6 +96,13 @@ pub enum ServerCommand {
         /// The time of the delivery, in ms since the Unix epoch.
         store_ms: i64,
     },
+    /// Asks a consumer for its settings and its queues. The answer is the client's reply.
+    RunningInfo {
+        /// The consumer group.
+        group: String,
+        /// The id of the client.
+        client_id: String,
+    },
     /// A remoting request that the broker sends on behalf of an admin tool.
     Admin {
         /// The remoting request code.

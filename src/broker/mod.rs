@@ -76,6 +76,7 @@ fn lift<F: Send + Sync>(
 /// Removes everything that was registered over a connection that has closed.
 pub(crate) fn connection_closed(node: &Node, connection_id: u64) {
     clients::heartbeat::unregister_connection(&node.clients, connection_id);
+    pull::lost_pulls::connection_closed(&node.pull, connection_id);
     node.naming.registry().connection_closed(connection_id);
 }
 
@@ -121,6 +122,7 @@ pub(crate) fn start(
             admitted: |node, request| {
                 clients::membership::identify(&node.clients, request);
                 pull::read::commit_offset(&node.pull, request);
+                pull::lost_pulls::observe(&node.pull, request);
             },
             relayed: |node, request, outcome, applied| {
                 naming::relay_route(&node.naming, request, outcome, applied)

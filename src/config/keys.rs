@@ -345,6 +345,9 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             Fixed("1024"),
             "The maximum number of messages in a pull response, wherever they are read from. A \
              pull never gets more than it asks for. Values above 1,024 mean 1,024."),
+        live("forceRebalanceOnReconnect", DataNodes, Flag, Fixed("true"),
+            "Behind a group address, [wakes the push consumers](../guides/failover.md#lost-pulls) \
+             that have lost their pulls with a connection."),
         live("enablePropertyFilter", DataNodes, Flag, Fixed("false"),
             "Allows [SQL92 filters](protocol.md#sql92)."),
         live("useServerSideResetOffset", DataNodes, Flag, Fixed("true"),

@@ -111,6 +111,8 @@ pub struct Config {
     pub deduplicate: bool,
     /// Whether followers and slaves serve pulls from their own log (`slaveReadEnable`).
     pub slave_read: bool,
+    /// Whether consumers that have lost their pulls are woken (`forceRebalanceOnReconnect`).
+    pub forces_rebalance: bool,
     /// Whether consumers may use SQL92 filters (`enablePropertyFilter`).
     pub property_filter: bool,
     /// Whether an offset reset reaches consumers in a pull response instead of a request from the
@@ -294,6 +296,7 @@ impl Config {
             write_hold: source.millis("writeHoldTimeout")?,
             deduplicate: source.flag("brokerDeduplication")?,
             slave_read: source.flag("slaveReadEnable")? || is_remote,
+            forces_rebalance: source.flag("forceRebalanceOnReconnect")?,
             property_filter: source.flag("enablePropertyFilter")?,
             trace_topic: trace_topic(&source)?,
             reset_by_pull: source.flag("useServerSideResetOffset")?,

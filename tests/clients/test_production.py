@@ -22,7 +22,7 @@ from clients.traffic import (
 from harness import admin, pages
 from harness.hosts import SETTLE_SECONDS, Host, Site
 from harness.network import GROUP_ADDRESS, NODES
-from harness.waiting import patiently
+from harness.waiting import patiently, wait_for
 
 pytestmark = pytest.mark.clients("java-5", "java-4", "go", "grpc-java")
 
@@ -40,6 +40,11 @@ BACKLOG_MIB = 30
 # A producer has one send in flight. Its next connection can still reach the old holder, or a
 # machine that loses the VRRP election.
 FAILURES_PER_MOVE = 3
+# The seconds from the move of the address within which a forced consumer resumes on all queues.
+WOKEN_WITHIN = {"kill": 10, "silence": 15}
+# The Go client cannot report its state in the second 10 s after its first message. A node also
+# forces a consumer only once in 20 s.
+WAKE_INTERVAL = 21
 
 
 def start_client(name, out):
@@ -86,6 +91,7 @@ class Run(Site):
         patiently(lambda: admin.create_topic(GROUP_ADDRESS, "probe"))
         self.clients = [start_client(name, self.out) for name in names]
         self.wait_for_clients()
+        self.woken = time.time()
 
     def deploy(self, names):
         commands = pages.commands("deployment", "Deploy three nodes")
@@ -135,6 +141,27 @@ class Run(Site):
         failures_max = 0 if target == "idle" else None
         with self.measuring(f"{fault}:{target}", failures_max), FAULTS[fault](host):
             self.settle()
+
+    def wake(self, fault, target):
+        """Moves the address by a fault, and checks the pauses of the concurrent push consumers."""
+        host = self.choose(target)
+        time.sleep(max(0, self.woken + WAKE_INTERVAL - time.time()))
+        with self.measuring(f"wake:{fault}:{target}"), FAULTS[fault](host):
+            wait_for(lambda: any(other.has_group_address() for other in self.others(host)))
+            moved = time.time()
+            receivers = [
+                (client, flow.receiver)
+                for client in self.clients
+                for flow in [PLAIN, ASYNC]
+                if flow in flows(client)
+            ]
+            wait_for_progress(receivers)
+            self.woken = time.time()
+            for client, role in receivers:
+                pause = pause_since(client, role, moved)
+                print(f"  {client.name} {role} resumed {pause:.1f} s after the move")
+                if pause > WOKEN_WITHIN[fault]:
+                    self.problems.append(f"{fault}: {client.name} {role} paused for {pause:.1f} s")
 
     def majority(self, fault):
         """Takes the holder and the leader away. The last node must refuse sends at the address."""
@@ -196,6 +223,8 @@ def survive(network, image, clients, options):
                     run.restart()
                 case ["majority", fault]:
                     run.majority(fault)
+                case ["wake", fault, target]:
+                    run.wake(fault, target)
                 case [fault, target] if target in TARGETS:
                     run.single_fault(fault, target)
                 case _:
@@ -215,6 +244,12 @@ def test_some_faults(survive):
 def test_all_faults(survive):
     single = [f"{fault}:{target}" for target in TARGETS for fault in FAULTS]
     survive(*single, "majority:kill", "majority:silence", "catch-up", "restart")
+
+
+@pytest.mark.clients("java-5", "java-4", "go")
+def test_consumers_are_woken(survive):
+    targets = ["both", "holder", "both", "holder", "both"]
+    survive(*(f"wake:{fault}:{target}" for fault in WOKEN_WITHIN for target in targets))
 
 
 @pytest.mark.clients("java-5", "java-4")

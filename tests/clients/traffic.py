@@ -10,9 +10,9 @@ prints one line for each attempt to send and for each delivery, with times in ms
 
 PLACE is BROKER/QUEUE for a send, QUEUE for a consumer, and "-" otherwise.
 
-With "sends", a program has a synchronous, an ordered and an asynchronous producer, and one consumer
-for each. The asynchronous producer uses NAME-async. The Spring application has only these roles,
-and those of Spring Cloud Stream on NAME-stream.
+With "sends", a program has a synchronous, an ordered and an asynchronous producer, and a consumer
+group for each. The asynchronous producer uses NAME-async, whose group has three members. The Spring
+application has only these roles, and those of Spring Cloud Stream on NAME-stream.
 
 With "newcomers", the Java program starts a new producer for each send to the topic "probe". PLACE
 is then the number of queues in its route.

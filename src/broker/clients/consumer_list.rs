@@ -16,18 +16,35 @@ use crate::cluster::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[Endpoint::read(
     RequestKind::ConsumerList,
-    Placement::EachNode(|responses| ClientResponse::Consumers(union(responses))),
+    Placement::EachNode(merge),
     Audience::Client(needs::client),
-    &|node, request| Box::pin(async { local_members(node, request.payload()) }),
+    &|node, request| Box::pin(async { local_members(node, request) }),
 )];
 
-fn local_members(node: &Clients, ConsumerListRequest { group }: &ConsumerListRequest) -> Outcome {
+/// The only entry of a false list. The Java client ignores an empty list.
+const PLACEHOLDER: &str = "quorumlog-forced-rebalance";
+
+/// Returns this node's members. The list is empty only if they are [hidden](Clients::hide_members).
+fn local_members(node: &Clients, request: &Request) -> Outcome {
+    let ConsumerListRequest { group } = request.payload();
+    if let Some(channel) = &request.channel
+        && node.hidden.lock().contains(&(channel.id(), group.clone()))
+    {
+        return Ok(ClientResponse::Consumers(Vec::new()));
+    }
     let members = node.registry.members(group);
     if members.is_empty() {
         let remark = format!("no consumer for this group, {}", truncate_for_remark(group));
         return Err(Cause::ClientNotFound.refusal(remark));
     }
     Ok(ClientResponse::Consumers(members))
+}
+
+fn merge(responses: Vec<ClientResponse>) -> ClientResponse {
+    ClientResponse::Consumers(match &responses[0] {
+        ClientResponse::Consumers(own) if own.is_empty() => vec![PLACEHOLDER.to_string()],
+        _ => union(responses),
+    })
 }
 
 fn union(responses: Vec<ClientResponse>) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! The state of the connected clients.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -14,6 +15,8 @@ pub(crate) struct Clients {
     /// The consumers of all nodes. It is used only with a group address.
     pub(super) shared_members: Mutex<SharedMembers>,
     pub(super) registry: Arc<Registry>,
+    /// The connections that must not see the members of a group, each with that group.
+    pub(super) hidden: Mutex<BTreeSet<(u64, String)>>,
 }
 
 impl_feature!(Clients);
@@ -28,8 +31,17 @@ impl Clients {
         Clients {
             shared_members: Mutex::new(SharedMembers::new(process, registry.clone())),
             registry,
+            hidden: Mutex::default(),
             context,
         }
+    }
+
+    /// Gives one connection a false list of a group's members, until the result is dropped. The
+    /// list names none of the members, so the client drops its queues at its next rebalance.
+    pub fn hide_members(&self, connection: u64, group: &str) -> impl Drop + use<'_> {
+        let key = (connection, group.to_string());
+        self.hidden.lock().insert(key.clone());
+        scopeguard::guard(key, |key| _ = self.hidden.lock().remove(&key))
     }
 
     /// Returns the registry for queries. Only this feature can change it.

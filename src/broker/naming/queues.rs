@@ -43,6 +43,11 @@ pub(crate) async fn read_queues(node: &Naming, topic: &str) -> Option<BTreeSet<M
     Some(queues.collect())
 }
 
+/// Returns whether [`other_groups`] finds any group.
+pub(crate) async fn has_other_groups(node: &Naming, topic: &str) -> Option<bool> {
+    Some(!other_groups(node, topic).await?.is_empty())
+}
+
 /// Returns the other broker groups that serve a topic, or `None` if no external name server
 /// responds in time.
 pub(super) async fn other_groups(node: &Naming, topic: &str) -> Option<Vec<RouteBroker>> {

@@ -2,11 +2,13 @@
 
 mod assignment;
 mod locks;
+pub(super) mod lost_pulls;
 mod offset_commits;
 mod offsets;
 pub(super) mod parked;
 pub(super) mod read;
 pub(super) mod read_replica;
+mod reconnections;
 pub(super) mod rules;
 mod state;
 

@@ -122,6 +122,11 @@ fn local_offset(node: &Pulls, args: &QueryOffsetRequest) -> KnownOffset {
     )
 }
 
+/// Returns whether this node's state has an offset for a query.
+pub(super) fn is_known(node: &Pulls, args: &QueryOffsetRequest) -> bool {
+    matches!(local_offset(node, args), KnownOffset::Offset(_))
+}
+
 async fn consumer_offset(node: &Pulls, _: &Request, args: &QueryOffsetRequest) -> Outcome {
     let remark = match local_offset(node, args) {
         KnownOffset::Offset(offset) => return Ok(offset_response(offset, true)),

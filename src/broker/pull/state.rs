@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::offset_commits::PullOffsets;
+use super::reconnections::Reconnections;
 use crate::broker::clients::Clients;
 use crate::broker::context::{Context, impl_feature};
 use crate::broker::naming::Naming;
@@ -12,6 +13,7 @@ pub(crate) struct Pulls {
     pub(super) clients: Arc<Clients>,
     pub(super) naming: Arc<Naming>,
     pub(super) offsets: Arc<PullOffsets>,
+    pub(super) reconnections: Reconnections,
 }
 
 impl_feature!(Pulls);
@@ -20,6 +22,7 @@ impl Pulls {
     pub fn new(context: Arc<Context>, clients: Arc<Clients>, naming: Arc<Naming>) -> Self {
         Pulls {
             offsets: PullOffsets::new(context.cluster.clone()),
+            reconnections: Reconnections::new(),
             context,
             clients,
             naming,

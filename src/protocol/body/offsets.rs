@@ -64,6 +64,13 @@ pub fn read_rows<T: DeserializeOwned>(body: &[u8], name: &str) -> Option<Vec<(Me
     Some(rows)
 }
 
+/// Parses the member called `name` of such a body. Returns `None` if it is missing or malformed.
+pub fn read_member<T: DeserializeOwned>(body: &[u8], name: &str) -> Option<T> {
+    let text = str::from_utf8(body).ok()?;
+    let (_, rest) = text.split_once(&format!(r#""{name}":"#))?;
+    Some(first_value(rest)?.0)
+}
+
 fn first_value<T: DeserializeOwned>(text: &str) -> Option<(T, &str)> {
     let mut values = Deserializer::from_str(text).into_iter();
     Some((values.next()?.ok()?, &text[values.byte_offset()..]))

@@ -378,7 +378,10 @@ impl ClientChannel for Client {
 
     fn call(&self, command: ServerCommand) -> BoxFuture<'_, Option<Outcome>> {
         Box::pin(async move {
-            let is_admin = matches!(command, ServerCommand::Admin { .. });
+            let needs_reply = matches!(
+                command,
+                ServerCommand::Admin { .. } | ServerCommand::RunningInfo { .. }
+            );
             let opaque = self.next_opaque();
             let (answer, answered) = oneshot::channel();
             self.calls.waiting.lock().insert(opaque, answer);
@@ -389,7 +392,7 @@ impl ClientChannel for Client {
                 () = self.closed() => return None,
             };
             Some(match answer.header.code {
-                _ if is_admin => Ok(Reply::from(answer).into()),
+                _ if needs_reply => Ok(Reply::from(answer).into()),
                 response::SUCCESS => Ok(ClientResponse::Done),
                 code => Err(Cause::Failed.refusal(format!("the client answered with code {code}"))),
             })

@@ -390,6 +390,12 @@ pub(super) fn command(command: ServerCommand) -> (i32, SentExt, Bytes) {
             ext.push("storeTimestamp", store_ms);
             (request::PUSH_REPLY_MESSAGE_TO_CLIENT, ext, message.body)
         }
+        ServerCommand::RunningInfo { group, client_id } => {
+            ext.push("consumerGroup", group);
+            ext.push("clientId", client_id);
+            ext.push("jstackEnable", false);
+            (request::GET_CONSUMER_RUNNING_INFO, ext, Bytes::new())
+        }
         ServerCommand::Admin { code, ext, body } => (code, ext, body),
     }
 }

@@ -5,6 +5,7 @@ mod agreement;
 mod conflicts;
 mod fronts;
 mod group_address;
+mod lost_pulls;
 mod several_groups;
 
 use std::net::SocketAddr;

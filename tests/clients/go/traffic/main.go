@@ -60,7 +60,9 @@ func main() {
 }
 
 func startAsyncTraffic() {
-	consume("async", received("async-consumer"))
+	for member := 0; member < 3; member++ {
+		consume("async", received("async-consumer"))
+	}
 	p := newProducer("async")
 	go repeat("async-producer", 50, func(n int) (string, error) {
 		var result *primitive.SendResult

@@ -12,7 +12,7 @@ pub(super) fn single(cluster: &str, name: &str) -> String {
     )
 }
 
-async fn create_topic(brokers: &Pair, at: usize) {
+pub(super) async fn create_topic(brokers: &Pair, at: usize) {
     let topic = Topic::new(TOPIC, 4);
     until_ok("the topic is created", async || {
         brokers.connect(at).await.create_topic(&topic).await

@@ -96,7 +96,9 @@ public class Traffic {
     }
 
     static void startAsyncTraffic() throws Exception {
-        startPushConsumer("async", "async-consumer");
+        for (int member = 0; member < 3; member++) {
+            startPushConsumer("async", "async-consumer");
+        }
         var producer = started(new DefaultMQProducer(name + "-async", HOOK));
         repeat("async-producer", 50, n -> {
             var result = new Events.FutureResult();

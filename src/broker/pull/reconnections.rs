@@ -1,0 +1,81 @@
+//! The state with which `lost_pulls` recognizes reconnected consumers, and bounds its work.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::limits::Permit;
+
+/// The shortest time between two forced rebalances of one consumer. Each discards the results of
+/// its running listeners.
+const COOLDOWN: Duration = Duration::from_secs(20);
+/// The most consumers whose group is checked or whose members are hidden at a time.
+const CONCURRENT_MAX: usize = 256;
+
+pub(super) struct Reconnections {
+    /// The groups in which each connection consumes.
+    watches: Mutex<BTreeMap<u64, BTreeMap<String, Watch>>>,
+    /// The times of the recent forced rebalances.
+    forced: Mutex<BTreeMap<ConsumerKey, Instant>>,
+    pub turns: Semaphore,
+}
+
+/// One consumer group on one connection.
+pub(super) struct Watch {
+    /// The hashes of the queues that the connection has pulled, while it may have lost pulls.
+    pub pulled: Option<BTreeSet<u64>>,
+    pub _permit: Permit,
+}
+
+/// The identity of a consumer across its connections.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ConsumerKey {
+    pub group: String,
+    pub address: IpAddr,
+    /// The start time that the consumer reports.
+    pub started: i64,
+}
+
+impl Reconnections {
+    pub fn new() -> Reconnections {
+        Reconnections {
+            watches: Mutex::default(),
+            forced: Mutex::default(),
+            turns: Semaphore::new(CONCURRENT_MAX),
+        }
+    }
+
+    pub fn add(&self, connection: u64, group: &str, watch: Watch) {
+        let mut watches = self.watches.lock();
+        let groups = watches.entry(connection).or_default();
+        groups.insert(group.to_string(), watch);
+    }
+
+    /// Calls `look` with the watch of a group on a connection, if there is one.
+    pub fn with_watch<T>(
+        &self,
+        connection: u64,
+        group: &str,
+        look: impl FnOnce(&mut Watch) -> T,
+    ) -> Option<T> {
+        let mut watches = self.watches.lock();
+        watches.get_mut(&connection)?.get_mut(group).map(look)
+    }
+
+    pub fn remove(&self, connection: u64) {
+        self.watches.lock().remove(&connection);
+    }
+
+    /// Records a forced rebalance. Returns false instead if the previous one is too recent.
+    pub fn begin_cooldown(&self, consumer: ConsumerKey) -> bool {
+        let mut forced = self.forced.lock();
+        forced.retain(|_, at| at.elapsed() < COOLDOWN);
+        let is_due = !forced.contains_key(&consumer);
+        forced.entry(consumer).or_insert_with(Instant::now);
+        is_due
+    }
+}
