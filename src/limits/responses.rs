@@ -10,8 +10,9 @@
 //!    stop first, and leave memory for a client that reads promptly. This is the dynamic threshold
 //!    of Choudhury and Hahne for shared buffers.
 //!
-//! Small claims could overtake a large claim for ever, so one waiting read at a time is admitted in
-//! addition to the pool. The addresses take turns in that.
+//! Small claims could overtake a large claim for ever. An address with unread responses therefore
+//! gets nothing while an address without them waits. Also, one waiting read at a time is admitted
+//! in addition to the pool. The addresses take turns in that.
 //!
 //! A reservation in the pool of the clients is a lease. After the time in which the client should
 //! have read the response, the bytes count only against the window and `maxClientBufferBytes`. At
@@ -32,6 +33,8 @@ use crate::api::Owner;
 pub const UNRESERVED_BYTES_MAX: usize = 4 * 1024;
 /// The bytes of responses that one connection may hold. A larger response takes the whole window.
 const WINDOW_BYTES: usize = 1024 * 1024;
+/// An address that holds less has no unread responses, because the kernel accepts about this much.
+const PROMPT_BYTES: usize = 128 * 1024;
 /// A lease lasts for this time, and for the time to read the window or the response at this rate.
 const READ_GRACE: Duration = Duration::from_secs(2);
 const READ_BYTES_PER_SECOND: f64 = 2.0 * 1024.0 * 1024.0;
@@ -75,9 +78,10 @@ struct Grant {
     expires: Option<Instant>,
 }
 
+#[derive(Default)]
 struct Queue {
-    /// The address with the lowest turn gets the next extra grant.
-    turn: Ticket,
+    /// The next ticket at the time of the address's last extra grant, or 0.
+    last_turn: Ticket,
     /// The waiting reads, by `Demand::own_claim`.
     waiters: BTreeMap<(usize, Ticket), (Demand, oneshot::Sender<()>)>,
 }
@@ -88,15 +92,30 @@ impl State {
         self.last_ticket
     }
 
+    fn held(&self, owner: &Owner) -> usize {
+        self.held.get(owner).copied().unwrap_or(0)
+    }
+
     fn claim(&self, demand: &Demand) -> usize {
-        let held = self.held.get(&demand.owner).copied().unwrap_or(0);
+        let held = self.held(&demand.owner);
         // The grant raises the claims of the address's other connections. Without the last term, it
         // could leave nothing for the prompt client among them.
         demand.own_claim + held + demand.bytes.min(held)
     }
 
-    fn admits(&self, demand: &Demand) -> bool {
+    fn fits(&self, demand: &Demand) -> bool {
         self.used + demand.bytes + self.claim(demand) <= self.size
+    }
+
+    /// Returns a test of whether an address need not let the waiting reads of others go first.
+    fn has_precedence(&self) -> impl Fn(&Owner) -> bool {
+        let is_prompt = |owner: &Owner| self.held(owner) < PROMPT_BYTES;
+        let prompt_waits = self.queues.keys().any(is_prompt);
+        move |owner| !prompt_waits || is_prompt(owner)
+    }
+
+    fn admits(&self, demand: &Demand) -> bool {
+        self.fits(demand) && self.has_precedence()(&demand.owner)
     }
 
     fn grant(&mut self, ticket: Ticket, demand: Demand) {
@@ -146,27 +165,33 @@ impl State {
         }
     }
 
-    /// Returns the waiting read with the smallest claim among those that the pool admits.
+    /// Returns the admissible waiting read with the smallest claim.
     fn smallest_claim(&self) -> Option<(Ticket, Demand)> {
+        let has_precedence = self.has_precedence();
         let queues = self.queues.values();
         queues
             .filter_map(|queue| queue.waiters.first_key_value())
             .map(|((_, ticket), (demand, _))| (*ticket, *demand))
-            .filter(|(_, demand)| self.admits(demand))
+            .filter(|(_, demand)| self.fits(demand) && has_precedence(&demand.owner))
             .min_by_key(|(ticket, demand)| (self.claim(demand), *ticket))
     }
 
-    /// Assigns the extra grant, if it is free, to the oldest read of the next address.
+    /// Assigns the extra grant, if it is free, to the read that has waited longest. A wait counts
+    /// only from the last extra grant of its address.
     fn take_extra(&mut self) -> Option<(Ticket, Demand)> {
         if self.extra.is_some() {
             return None;
         }
-        let queue = self.queues.values_mut().min_by_key(|queue| queue.turn)?;
-        queue.turn = self.last_ticket + 1;
-        let waiters = queue.waiters.iter();
-        let ((_, ticket), (demand, _)) = waiters.min_by_key(|((_, ticket), _)| *ticket)?;
-        self.extra = Some(*ticket);
-        Some((*ticket, *demand))
+        let waits = self.queues.values().flat_map(|queue| {
+            let waiters = queue.waiters.iter();
+            waiters
+                .map(|((_, ticket), (demand, _))| (queue.last_turn.max(*ticket), *ticket, demand))
+        });
+        let (_, ticket, &demand) = waits.min_by_key(|(since, ticket, _)| (*since, *ticket))?;
+        let queue = self.queues.get_mut(&demand.owner).expect("the read waits");
+        queue.last_turn = self.last_ticket + 1;
+        self.extra = Some(ticket);
+        Some((ticket, demand))
     }
 
     /// Ends the expired leases. Returns the time at which another lease can expire.
@@ -234,10 +259,7 @@ impl Pool {
         let share = {
             let mut state = self.0.lock();
             let ticket = state.ticket();
-            let queue = state.queues.entry(demand.owner).or_insert(Queue {
-                turn: ticket,
-                waiters: BTreeMap::new(),
-            });
+            let queue = state.queues.entry(demand.owner).or_default();
             let key = (demand.own_claim, ticket);
             queue.waiters.insert(key, (demand, sender));
             state.admit_waiters();
@@ -354,12 +376,15 @@ impl ResponseMemory {
     }
 
     /// Like [`ResponseMemory::try_grow`], for records that exist already and must not be dropped.
-    /// They may exceed the window, and the pool by half of its size.
+    /// They may exceed the window, and the pool by half of its size. The bytes of their address
+    /// count twice, so that one address cannot fill the pool.
     pub fn try_overdraw(&mut self, bytes: usize) -> bool {
         if self.try_grow(bytes) {
             return true;
         }
-        let fits = |pool: &State, demand: &Demand| pool.used + demand.bytes <= pool.size * 3 / 2;
+        let fits = |pool: &State, demand: &Demand| {
+            pool.used + demand.bytes + pool.held(&demand.owner) <= pool.size * 3 / 2
+        };
         let recipient = self.recipient.as_ref().expect("the memory is limited");
         let demand = recipient.demand(bytes - self.bytes);
         let Some(share) = recipient.pool.take_if(demand, fits) else {

@@ -104,13 +104,15 @@ async fn a_cancelled_wait_holds_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_overdraft_ends_at_half_of_the_pool() {
-    let pool = Pool::new(4 * MIB);
-    let client = connect(&pool, 1, 1);
-    let overdraw = || {
-        let mut memory = ResponseMemory::new(Some(client.clone()));
-        memory.try_overdraw(MIB).then_some(memory)
-    };
-    assert_eq!(Vec::from_iter(std::iter::from_fn(overdraw)).len(), 6);
+async fn an_overdraft_ends_at_half_of_the_pool_and_earlier_for_one_address() {
+    let pool = Pool::new(8 * MIB);
+    for (hosts, expected) in [(1, 6), (100, 12)] {
+        let overdraw = |id: u8| {
+            let mut memory = ResponseMemory::new(Some(connect(&pool, id % hosts, id.into())));
+            memory.try_overdraw(MIB).then_some(memory)
+        };
+        let held: Vec<_> = (0..100).map_while(overdraw).collect();
+        assert_eq!(held.len(), expected);
+    }
     assert_unused(&pool);
 }
