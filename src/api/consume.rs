@@ -59,6 +59,13 @@ pub struct PullResponse {
     pub records: Bytes,
 }
 
+impl PullResponse {
+    /// Returns whether the response is empty, although the queue has messages at `next`.
+    pub fn is_deferred(&self) -> bool {
+        self.status.is_caught_up() && self.next < self.max
+    }
+}
+
 /// The status of a pull, modelled on RocketMQ's `GetMessageStatus`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PullStatus {

@@ -88,12 +88,11 @@ quorumlog_raft::tagged!(ClientResponse {
 impl ClientResponse {
     /// Returns whether this is an empty response to a poll, although messages remain.
     pub fn is_deferred(&self) -> bool {
-        self.is_empty()
-            && match self {
-                ClientResponse::Pull(pull) => pull.next < pull.max,
-                ClientResponse::Pop(pop) => pop.remaining > 0,
-                _ => false,
-            }
+        match self {
+            ClientResponse::Pull(pull) => pull.is_deferred(),
+            ClientResponse::Pop(pop) => pop.records.is_empty() && pop.remaining > 0,
+            _ => false,
+        }
     }
 
     /// Returns whether this is the response to a poll that found no message.

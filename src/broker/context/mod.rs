@@ -16,5 +16,5 @@ pub(crate) mod traffic;
 
 pub use self::node::Context;
 pub(super) use self::node::{Feature, impl_feature};
-pub(super) use self::queue_read::{NeedsBytes, QueueRead};
+pub(super) use self::queue_read::{QueueRead, Unserved};
 pub(super) use crate::cluster::proposer::Proposing;

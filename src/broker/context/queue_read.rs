@@ -12,9 +12,19 @@ use crate::limits::ResponseMemory;
 use crate::protocol::filter::Filter;
 use crate::store::{Need, ReadLimits, ReadOutcome, ReadRequest, Store, Wait};
 
-/// The size of a response for which there is no memory yet.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct NeedsBytes(pub usize);
+/// The reason why a read has returned no records.
+#[derive(Debug)]
+pub(crate) enum Unserved {
+    /// There is no memory yet for a response of this size.
+    NeedsBytes(usize),
+    Refused(Refusal),
+}
+
+impl From<Refusal> for Unserved {
+    fn from(refusal: Refusal) -> Unserved {
+        Unserved::Refused(refusal)
+    }
+}
 
 #[derive(Clone)]
 pub(crate) struct QueueRead {
@@ -35,15 +45,15 @@ impl QueueRead {
         memory: &mut ResponseMemory,
         earlier_bytes: usize,
         bytes_max: usize,
-    ) -> Result<Result<ReadOutcome, NeedsBytes>, Refusal> {
+    ) -> Result<ReadOutcome, Unserved> {
         loop {
             let allowance = memory.bytes() - earlier_bytes;
-            let bytes = match self.attempt(node, request, allowance).await? {
-                Ok(outcome) => return Ok(Ok(outcome)),
-                Err(NeedsBytes(bytes)) => earlier_bytes + bytes,
+            let bytes = match self.attempt(node, request, allowance).await {
+                Err(Unserved::NeedsBytes(bytes)) => earlier_bytes + bytes,
+                result => return result,
             };
             if bytes > bytes_max || !memory.try_grow(bytes) {
-                return Ok(Err(NeedsBytes(bytes)));
+                return Err(Unserved::NeedsBytes(bytes));
             }
         }
     }
@@ -51,7 +61,7 @@ impl QueueRead {
     /// Returns the size of the records from the index alone, or 0 if the index cannot be read.
     pub async fn bytes(&self, node: &Context, request: &Request) -> usize {
         match self.attempt(node, request, 0).await {
-            Ok(Err(NeedsBytes(bytes))) => bytes,
+            Err(Unserved::NeedsBytes(bytes)) => bytes,
             _ => 0,
         }
     }
@@ -62,7 +72,7 @@ impl QueueRead {
         node: &Context,
         request: &Request,
         allowance: usize,
-    ) -> Result<Result<ReadOutcome, NeedsBytes>, Refusal> {
+    ) -> Result<ReadOutcome, Unserved> {
         let store_host = node.address();
         let read = move |read: &QueueRead, store: &Store, wait| {
             store.read_queue(&ReadRequest {
@@ -84,9 +94,9 @@ impl QueueRead {
             result = Box::pin(node.disk_reads.run(request, from_disk)).await?;
             node.traffic.record_disk_read(begun.elapsed());
         }
-        Ok(result.map_err(unreadable)?.map_err(|need| match need {
-            Need::Bytes(bytes) => NeedsBytes(bytes),
+        result.map_err(unreadable)?.map_err(|need| match need {
+            Need::Bytes(bytes) => Unserved::NeedsBytes(bytes),
             Need::Disk => unreachable!("the read may block"),
-        }))
+        })
     }
 }

@@ -31,7 +31,7 @@ use crate::api::{
 use crate::broker::clients::subscription::compile;
 use crate::broker::context::errors::{no_room_for_offset, unreadable};
 use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
-use crate::broker::context::{NeedsBytes, Proposing, QueueRead};
+use crate::broker::context::{Proposing, QueueRead, Unserved};
 use crate::broker::pull::read::TIME_LIMIT;
 use crate::broker::pull::read_replica::recent_bytes;
 use crate::broker::pull::rules::{check_access, check_queue};
@@ -117,14 +117,15 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
         let Ok(read) = timeout(REPLY_WITHIN, read).await else {
             break;
         };
-        let (selections, messages) = match read? {
+        let (selections, messages) = match read {
             Ok(read) => read,
-            Err(NeedsBytes(bytes)) if bytes > bytes_max => {
+            Err(Unserved::Refused(refusal)) => return Err(refusal),
+            Err(Unserved::NeedsBytes(bytes)) if bytes > bytes_max => {
                 // The follower asks again only if messages remain, and a redelivery is not counted.
                 let remaining = plan.remaining().max(1);
                 return Ok(rules::response(&plan.pop_now(invisible_ms), &[], remaining));
             }
-            Err(NeedsBytes(bytes)) => {
+            Err(Unserved::NeedsBytes(bytes)) => {
                 // Another member of the group may have the memory for these messages.
                 claim.release();
                 node.wait_for_memory(request, &mut memory, bytes).await?;
@@ -234,14 +235,17 @@ async fn peek(node: &Pops, request: &Request, args: &PeekRequest) -> Outcome {
             ranking.sort(&mut queues);
         }
         let read = plan.read(queues, limits, &Filter::All, &mut memory, usize::MAX);
-        match read.await? {
+        match read.await {
             Ok((_, messages)) => {
                 let mut records = messages.concat().into();
                 memory.attach(&mut records);
                 let remaining = plan.remaining();
                 return Ok(ClientResponse::Peek(PeekResponse { remaining, records }));
             }
-            Err(NeedsBytes(bytes)) => node.wait_for_memory(request, &mut memory, bytes).await?,
+            Err(Unserved::Refused(refusal)) => return Err(refusal),
+            Err(Unserved::NeedsBytes(bytes)) => {
+                node.wait_for_memory(request, &mut memory, bytes).await?
+            }
         }
     }
 }
@@ -600,7 +604,7 @@ impl<'a> Plan<'a> {
         filter: &Filter,
         memory: &mut ResponseMemory,
         bytes_max: usize,
-    ) -> Result<Result<(Vec<PopSelection>, Vec<Bytes>), NeedsBytes>, Refusal> {
+    ) -> Result<(Vec<PopSelection>, Vec<Bytes>), Unserved> {
         let (mut selections, mut all) = (Vec::new(), Vec::new());
         let mut total = 0;
         let is_repeated = claims
@@ -619,12 +623,12 @@ impl<'a> Plan<'a> {
                     };
                     let read = self.queue_read(queue, offset, limits, filter);
                     let read = read.run(self.node, self.request, memory, total, bytes_max);
-                    let (messages, next) = match read.await? {
-                        Ok(outcome) => messages_of(outcome, offset),
-                        Err(bytes) => {
+                    let (messages, next) = match read.await {
+                        Err(Unserved::NeedsBytes(bytes)) => {
                             need = Some(bytes);
                             break;
                         }
+                        outcome => messages_of(outcome?, offset),
                     };
                     unread = next..offset.saturating_add(count as i64);
                     (messages, Some(offset..next))
@@ -638,7 +642,7 @@ impl<'a> Plan<'a> {
                 break;
             }
             if total + bytes > bytes_max || !memory.try_grow(total + bytes) {
-                need = Some(NeedsBytes(total + bytes));
+                need = Some(total + bytes);
                 break;
             }
             total += bytes;
@@ -651,10 +655,10 @@ impl<'a> Plan<'a> {
                 break;
             }
         }
-        Ok(match need {
-            Some(need) if all.is_empty() || is_repeated => Err(need),
+        match need {
+            Some(bytes) if all.is_empty() || is_repeated => Err(Unserved::NeedsBytes(bytes)),
             _ => Ok((selections, all)),
-        })
+        }
     }
 
     fn has_messages(&self, queue: PopQueue, offsets: Range<i64>) -> bool {

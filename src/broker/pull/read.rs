@@ -18,7 +18,7 @@ use crate::api::{
 };
 use crate::broker::clients::subscription::{filter_of, may_serve_unfiltered};
 use crate::broker::context::errors::no_room_for_offset;
-use crate::broker::context::{NeedsBytes, QueueRead};
+use crate::broker::context::{QueueRead, Unserved};
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
@@ -340,10 +340,13 @@ async fn read(
         filter: plan.filter.clone(),
     };
     let mut outcome = loop {
-        match read.run(node, request, &mut memory, 0, bytes_max).await? {
+        match read.run(node, request, &mut memory, 0, bytes_max).await {
             Ok(outcome) => break outcome,
-            Err(NeedsBytes(bytes)) if bytes > bytes_max => return Ok(deferred(node, plan, from)),
-            Err(NeedsBytes(bytes)) => {
+            Err(Unserved::Refused(refusal)) => return Err(refusal),
+            Err(Unserved::NeedsBytes(bytes)) if bytes > bytes_max => {
+                return Ok(deferred(node, plan, from));
+            }
+            Err(Unserved::NeedsBytes(bytes)) => {
                 node.wait_for_memory(request, &mut memory, bytes).await?;
                 // Messages that have arrived during the wait must not cause another wait.
                 read.limits.bytes_max = bytes.min(plan.limits.bytes_max);
@@ -407,8 +410,10 @@ async fn long_poll(
         let end = node.store.queue_bounds(&plan.topic, plan.queue);
         if end.is_some_and(|(_, end)| end != from) {
             let found = read(node, request, plan, from, request.bytes_max_after_wait()).await?;
-            let is_deferred = found.status.is_caught_up() && found.next < found.max;
-            if found.status == PullStatus::Found || found.status.is_offset_moved() || is_deferred {
+            if found.status == PullStatus::Found
+                || found.status.is_offset_moved()
+                || found.is_deferred()
+            {
                 return Ok(respond(node, plan, found));
             }
             from = found.next;

@@ -102,14 +102,6 @@ struct Pending<N: 'static> {
     view: Option<watch::Receiver<View>>,
 }
 
-/// The step of [`parked`] at which a poll begins.
-enum Start {
-    /// Step 1, with the expected bytes of the response.
-    Call { bytes: usize },
-    /// Step 2, with the leader's empty response.
-    Park(ClientResponse),
-}
-
 /// The way in which a request ended.
 enum Served {
     Here(Outcome),
@@ -444,7 +436,7 @@ impl<N: Send + Sync> Pending<N> {
             .flatten();
         // The futures are boxed, so that a parked poll does not hold the memory of a call.
         if slot.is_none() && self.is_admitted_poll() {
-            return Box::pin(self.serve_parked(leader, Start::Call { bytes })).await;
+            return Box::pin(self.serve_parked(leader, bytes)).await;
         }
         let memory = match self.reserve(bytes, &mut None).await {
             Ok(memory) => memory,
@@ -455,7 +447,9 @@ impl<N: Send + Sync> Pending<N> {
         drop(slot);
         match outcome {
             Ok(empty) if empty.is_deferred() && Instant::now() < until => {
-                Box::pin(self.serve_parked(leader, Start::Park(empty))).await
+                self.renew_id();
+                let bytes = Box::pin(self.deferred_bytes()).await;
+                Box::pin(self.serve_parked(leader, bytes)).await
             }
             outcome => Some(outcome),
         }
@@ -475,6 +469,14 @@ impl<N: Send + Sync> Pending<N> {
                 self.record_failure(leader, &why);
                 None
             }
+        }
+    }
+
+    /// Makes the next call a new request for the leader, after an empty response.
+    fn renew_id(&mut self) {
+        // Only a pop with the same id can recover the messages of a lost copy.
+        if !self.has_lost_copy {
+            self.request.forwarded_id = None;
         }
     }
 

@@ -199,19 +199,19 @@ fn read_slowly(
 }
 
 /// The limit of the buffers is the default on a machine with 2 GiB.
-fn pull_beside_slow_consumers(node: usize, consumers: u8, bytes_per_ms: usize) {
+fn pull_beside_slow_consumers(node: usize, consumers: u8, bytes_per_ms: usize, bytes: usize) {
     let mut group = start_with_small_buffers("maxClientBufferBytes=134217728\n");
     write(&mut group, Topic::new("large", 1).request());
     let message = Message::new("large", 0, "key", vec![0; 255 << 10]);
     write(&mut group, send_request(&message));
-    write(&mut group, send(32 << 10));
+    write(&mut group, send(bytes));
     let slow = (1..=consumers).map(|client| read_slowly(&mut group, node, client, bytes_per_ms));
     let slow: Vec<_> = slow.collect();
     group.run_for(1000);
     let mut times = Vec::new();
     for client in 100..121 {
         let request = Pull::new("g", "t", 0, 1).request();
-        let pulled = call(&mut group, node, client, FAST, request);
+        let pulled = call(&mut group, node, client, 10 * FAST, request);
         times.push(group.join(&pulled).unwrap().1);
         group.run_for(100);
     }
@@ -224,14 +224,38 @@ fn pull_beside_slow_consumers(node: usize, consumers: u8, bytes_per_ms: usize) {
 
 #[test]
 fn a_prompt_consumer_does_not_wait_for_slow_consumers_at_the_leader() {
-    pull_beside_slow_consumers(LEADER, 10, 2100);
-    pull_beside_slow_consumers(LEADER, 30, 525);
+    pull_beside_slow_consumers(LEADER, 10, 2100, 32 << 10);
+    pull_beside_slow_consumers(LEADER, 30, 525, 32 << 10);
 }
 
 #[test]
 fn a_prompt_consumer_does_not_wait_for_slow_consumers_at_a_follower() {
-    pull_beside_slow_consumers(FOLLOWER, 10, 2100);
-    pull_beside_slow_consumers(FOLLOWER, 30, 525);
+    pull_beside_slow_consumers(FOLLOWER, 10, 2100, 32 << 10);
+    pull_beside_slow_consumers(FOLLOWER, 30, 525, 32 << 10);
+}
+
+#[test]
+fn a_prompt_consumer_of_large_responses_does_not_wait_for_slow_consumers() {
+    pull_beside_slow_consumers(LEADER, 60, 525, MIB);
+}
+
+#[test]
+fn a_poll_at_a_follower_that_lags_gets_a_large_message_promptly() {
+    let mut group = start("");
+    write(&mut group, Topic::new("large", 1).request());
+    group.run_for(200);
+    group.set_disk_time(FOLLOWER, 20_000);
+    write(&mut group, send(1));
+    group.run_for(4000);
+    for offset in 0..3 {
+        let poll = pull(1).with("queueOffset", offset);
+        let poll = call(&mut group, FOLLOWER, 1 + offset, FAST, poll);
+        group.run_for(1000);
+        let message = Message::new("large", 0, "key", vec![0; 128 << 10]);
+        write(&mut group, send_request(&message));
+        let (length, time) = group.join(&poll).unwrap();
+        assert!(length > 128 << 10 && time.as_millis() < 1700, "{time:?}");
+    }
 }
 
 #[test]

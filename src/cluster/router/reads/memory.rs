@@ -22,7 +22,7 @@ use crate::limits::ResponseMemory;
 
 /// A slow disk at this node delays a forwarded read by at most this time.
 const ESTIMATE_WITHIN: Duration = Duration::from_millis(200);
-/// The estimate after that time: the byte limit of a forwarded pull or pop.
+/// The estimate without this node's state: the byte limit of a forwarded pull or pop.
 const ASSUMED_BYTES: usize = 256 * 1024;
 
 impl<N: Send + Sync> Pending<N> {
@@ -37,6 +37,14 @@ impl<N: Send + Sync> Pending<N> {
         estimate.map_or(ASSUMED_BYTES, |bytes| bytes.unwrap_or(0))
     }
 
+    /// Like [`Pending::expected_bytes`], for the messages that the leader has just deferred.
+    pub(super) async fn deferred_bytes(&mut self) -> usize {
+        match self.router.cluster.catches_up().await {
+            true => self.expected_bytes().await,
+            false => ASSUMED_BYTES,
+        }
+    }
+
     /// Reserves `bytes` for the leader's response. A wait gives up the `claim`, because another
     /// member of the consumer group may have the memory.
     pub(super) async fn reserve(
@@ -44,6 +52,12 @@ impl<N: Send + Sync> Pending<N> {
         bytes: usize,
         claim: &mut PollClaim<'_>,
     ) -> Result<ResponseMemory, Refusal> {
+        // The messages of a pop are invisible to the other members, also while they are unread.
+        if self.request.body.kind() == RequestKind::Pop && self.request.is_backlogged() {
+            *claim = None;
+            let _ = timeout(self.request.long_poll(), self.request.wait_drained()).await;
+            self.request.resume(Instant::now());
+        }
         let limits = &self.router.cluster.limits;
         let mut memory = self.request.response_memory(limits);
         if !memory.try_grow(bytes) {

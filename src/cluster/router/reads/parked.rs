@@ -19,7 +19,7 @@ use std::time::Duration;
 use quorumlog_raft::{NodeId, Refusal as LogRefusal};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Pending, Start, revoked};
+use super::{Pending, revoked};
 use crate::api::{ClientRequest, ClientResponse, Outcome};
 use crate::cluster::Cluster;
 use crate::cluster::poll_calls::{Occasion, Turn};
@@ -44,12 +44,12 @@ const CONGESTED: &str = "too many polls need a call to the leader; check the lea
                          the network path to it";
 
 impl<N: Send + Sync> Pending<N> {
-    /// Serves a long poll with calls that do not wait at `leader`. Returns `None` if another step
-    /// must follow.
+    /// Serves a long poll with calls that do not wait at `leader`. The first response is expected
+    /// to have `bytes`. Returns `None` if another step must follow.
     pub(super) async fn serve_parked(
         &mut self,
         leader: NodeId,
-        mut start: Start,
+        mut bytes: usize,
     ) -> Option<Outcome> {
         let _memory = self.admit_parked()?;
         let router = self.router.clone();
@@ -59,20 +59,12 @@ impl<N: Send + Sync> Pending<N> {
         let mut next_wake = self.request.arrived;
         loop {
             // The future is boxed to keep a parked poll small.
-            let outcome = match start {
-                Start::Park(empty) => Ok(empty),
-                Start::Call { bytes } => {
-                    Box::pin(self.ask_in_turn(leader, bytes, is_woken, &mut claim)).await?
-                }
-            };
+            let outcome = Box::pin(self.ask_in_turn(leader, bytes, is_woken, &mut claim)).await?;
             let empty = match outcome {
                 Ok(response) if response.is_empty() && Instant::now() < until => response,
                 outcome => return Some(outcome),
             };
-            // Only a pop with the same id can recover the messages of a lost copy.
-            if !self.has_lost_copy {
-                self.request.forwarded_id = None;
-            }
+            self.renew_id();
             let request = &self.request;
             let index = router.cluster.forwarding.monotonic_read_index();
             (is_woken, claim) = tokio::select! {
@@ -87,8 +79,7 @@ impl<N: Send + Sync> Pending<N> {
                 return Some(Ok(empty));
             }
             next_wake = Instant::now() + WAKE_INTERVAL;
-            let bytes = Box::pin(self.expected_bytes()).await;
-            start = Start::Call { bytes };
+            bytes = Box::pin(self.expected_bytes()).await;
         }
     }
 
