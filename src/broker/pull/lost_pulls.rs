@@ -75,6 +75,11 @@ pub(crate) fn observe(node: &Arc<Pulls>, request: &Request) {
     let (Some(_), Some(channel)) = (&node.config.group_address, &request.channel) else {
         return;
     };
+    let caller = request.caller;
+    let is_known_client = matches!(caller.sdk.language, Language::JAVA | Language::GO);
+    if !is_known_client || caller.listener == Listener::Grpc {
+        return;
+    }
     let (group, topic, queue) = match &request.body {
         ClientRequest::Pull(pull) => (&pull.group, &pull.topic, pull.queue),
         ClientRequest::CommitOffset(commit) => (&commit.group, &commit.topic, commit.queue),
@@ -94,16 +99,10 @@ pub(crate) fn observe(node: &Arc<Pulls>, request: &Request) {
     {
         return;
     }
-    let (caller, registered) = (
-        request.caller,
-        node.clients.registry().registered(group, topic),
-    );
-    let is_candidate = caller.listener != Listener::Grpc
-        && matches!(caller.sdk.language, Language::JAVA | Language::GO)
-        && registered.is_push
-        && !registered.broadcasting
-        && !names::is_system_group(group)
-        && node.live().forces_rebalance;
+    let is_candidate = node.live().forces_rebalance && !names::is_system_group(group) && {
+        let registered = node.clients.registry().registered(group, topic);
+        registered.is_push && !registered.broadcasting
+    };
     let registrations = &node.cluster.limits.registrations;
     let charge = || registrations.acquire(caller.owner(), WATCH_BYTES + group.len() as u64);
     let Some(Ok(_permit)) = is_candidate.then(charge) else {

@@ -1,6 +1,6 @@
 //! The state with which `lost_pulls` recognizes reconnected consumers, and bounds its work.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -19,9 +19,16 @@ const CONCURRENT_MAX: usize = 256;
 pub(super) struct Reconnections {
     /// The groups in which each connection consumes.
     watches: Mutex<BTreeMap<u64, BTreeMap<String, Watch>>>,
-    /// The times of the recent forced rebalances.
-    forced: Mutex<BTreeMap<ConsumerKey, Instant>>,
+    forced: Mutex<Cooldowns>,
     pub turns: Semaphore,
+}
+
+/// The consumers that were forced within [`COOLDOWN`].
+#[derive(Default)]
+struct Cooldowns {
+    consumers: BTreeSet<ConsumerKey>,
+    /// The end of each cooldown, earliest first.
+    ends: VecDeque<(Instant, ConsumerKey)>,
 }
 
 /// One consumer group on one connection.
@@ -32,7 +39,7 @@ pub(super) struct Watch {
 }
 
 /// The identity of a consumer across its connections.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ConsumerKey {
     pub group: String,
     pub address: IpAddr,
@@ -72,10 +79,14 @@ impl Reconnections {
 
     /// Records a forced rebalance. Returns false instead if the previous one is too recent.
     pub fn begin_cooldown(&self, consumer: ConsumerKey) -> bool {
-        let mut forced = self.forced.lock();
-        forced.retain(|_, at| at.elapsed() < COOLDOWN);
-        let is_due = !forced.contains_key(&consumer);
-        forced.entry(consumer).or_insert_with(Instant::now);
+        let (mut forced, now) = (self.forced.lock(), Instant::now());
+        while let Some((_, ended)) = forced.ends.pop_front_if(|(end, _)| *end <= now) {
+            forced.consumers.remove(&ended);
+        }
+        let is_due = forced.consumers.insert(consumer.clone());
+        if is_due {
+            forced.ends.push_back((now + COOLDOWN, consumer));
+        }
         is_due
     }
 }
