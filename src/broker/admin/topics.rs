@@ -212,7 +212,14 @@ fn requested_topic(
     let stored = before.as_ref().map_or("", |topic| &topic.attributes);
     let is_priority = attributes::is_priority(&merge_topic_attributes(stored, asked.attributes));
     // A topic without read queues delivers nothing, which is the purpose of that setting.
-    if is_priority && (1..asked.write_queue_nums).contains(&asked.read_queue_nums) {
+    let hides_levels = (1..asked.write_queue_nums).contains(&asked.read_queue_nums);
+    // An earlier release can have created that shape. Its other settings must remain changeable.
+    let keeps_shape = before.as_ref().is_some_and(|topic| {
+        attributes::is_priority(stored)
+            && i64::from(topic.read_queues) == i64::from(asked.read_queue_nums)
+            && i64::from(topic.write_queues) == i64::from(asked.write_queue_nums)
+    });
+    if is_priority && hides_levels && !keeps_shape {
         return Err(invalid(format!(
             "a priority topic with {} write queues needs as many read queues, or its most urgent \
              levels are not delivered: raise readQueueNums, or lower writeQueueNums",

@@ -37,15 +37,18 @@ fn a_topic_is_created_as_requested() {
 #[test]
 fn every_level_of_a_priority_topic_needs_a_read_queue() {
     const RANKED: &str = "+message.type=PRIORITY";
-    for (stored, changes, read_queues, wanted) in [
-        ("", RANKED, 2, 29),
-        (RANKED, "", 2, 29),
-        (RANKED, "", 4, 0),
-        (RANKED, "", 8, 0),
-        (RANKED, "", 0, 0),
-        ("", "", 2, 0),
+    for (stored, changes, (read_before, read_queues), wanted) in [
+        ("", RANKED, (2, 2), 29),
+        (RANKED, "", (4, 2), 29),
+        (RANKED, "", (3, 2), 29),
+        (RANKED, "", (2, 2), 0),
+        (RANKED, "", (4, 4), 0),
+        (RANKED, "", (4, 8), 0),
+        (RANKED, "", (4, 0), 0),
+        ("", "", (4, 2), 0),
     ] {
         let before = TopicConfig {
+            read_queues: read_before,
             attributes: stored.into(),
             ..TopicConfig::plain("t", 4, 6)
         };
