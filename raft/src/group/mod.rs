@@ -461,7 +461,7 @@ impl Group {
         let has_replayed = self.inner.view.borrow().replayed;
         let was_behind = commits.lock().was_behind(last);
         was_behind
-            || (!has_replayed && (self.needs_resync() || self.connectivity().has_peer_beyond(last)))
+            || (!has_replayed && (self.needs_resync() || self.connectivity().had_peer_beyond(last)))
     }
 
     /// Returns the voters, or the configured peers while the log of this node is empty.

@@ -288,11 +288,23 @@ impl Connectivity {
 
     /// Returns whether a responding data node of this site has committed entries after `index`.
     pub fn has_peer_beyond(&self, index: u64) -> bool {
+        let recent = |link: &Link| {
+            link.recent_status(STATUS_AGE_MAX)
+                .filter(|_| link.responds())
+        };
+        self.committed_at_peers(recent) > Some(index)
+    }
+
+    /// Like [`Connectivity::has_peer_beyond`], by the last status of each node, however old it is.
+    pub(crate) fn had_peer_beyond(&self, index: u64) -> bool {
+        self.committed_at_peers(|link| link.recent_status(Duration::MAX)) > Some(index)
+    }
+
+    fn committed_at_peers(&self, status: impl Fn(&Link) -> Option<PeerStatus>) -> Option<u64> {
         let links = self.links.all();
-        links
-            .values()
-            .filter(|link| !is_remote(link.target) && link.responds())
-            .filter_map(|link| link.recent_status(STATUS_AGE_MAX))
-            .any(|status| !status.is_witness && status.stored > Some(index))
+        let local = links.values().filter(|link| !is_remote(link.target));
+        let statuses = local.filter_map(|link| status(link));
+        let of_data_nodes = statuses.filter(|status| !status.is_witness);
+        of_data_nodes.filter_map(|status| status.stored).max()
     }
 }

@@ -355,6 +355,20 @@ async fn the_last_node_revives_no_deleted_user_if_it_knows_that_its_log_is_incom
     }
 }
 
+#[apply(simulated)]
+async fn a_restarted_node_remembers_that_a_peer_had_more_entries() {
+    let mut held = Held::start(Absence::Killed, true).await;
+    let third = 3 - held.leader - held.follower;
+    held.cluster.kill(&[held.leader, held.follower]);
+    held.cluster.spawn(held.follower);
+    sleep(Duration::from_secs(1)).await;
+    held.cluster.kill(&[third]);
+    sleep(Duration::from_secs(20)).await;
+    let gone = connect(&identity("gone"), held.cluster.address(held.follower)).await;
+    let found = format!("{:?}", gone.query_messages(TOPIC, "k").await);
+    assert!(found.contains("cannot verify the credentials"), "{found}");
+}
+
 /// A refilling node votes only if all nodes have responded since its start, so no leader follows.
 #[apply(simulated)]
 async fn a_refill_without_a_leader_revives_no_deleted_user() {
