@@ -352,6 +352,10 @@ registry! {
     NarrowPathOverfilled = "narrow-path-overfilled";
     /// A write is refused because another write of its batch has timed out.
     NeighbourRefused = "neighbour-refused";
+    /// A connected voter counts as missing when it has not responded for one short lease.
+    LateVoterMissing = "late-voter-missing";
+    /// A follower campaigns after the leader's disconnect although an election has begun.
+    ElectionRestarted = "election-restarted";
     /// An orderly consumer is forced to rebalance after a reconnection.
     OrderlyForced = "orderly-forced";
     /// A consumer is forced to rebalance although a queue of its group has no offset.

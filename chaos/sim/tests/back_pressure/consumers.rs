@@ -205,7 +205,11 @@ fn pull_beside_slow_consumers(node: usize, consumers: u8, bytes_per_ms: usize, b
     let message = Message::new("large", 0, "key", vec![0; 255 << 10]);
     write(&mut group, send_request(&message));
     write(&mut group, send(bytes));
-    let slow = (1..=consumers).map(|client| read_slowly(&mut group, node, client, bytes_per_ms));
+    let slow = (1..=consumers).map(|client| {
+        // Real consumers do not finish their responses in the same millisecond.
+        group.run_for(7);
+        read_slowly(&mut group, node, client, bytes_per_ms)
+    });
     let slow: Vec<_> = slow.collect();
     group.run_for(1000);
     let mut times = Vec::new();

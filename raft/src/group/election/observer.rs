@@ -28,6 +28,7 @@ struct Events {
     lost_tail: Option<LostTail>,
     disconnected: Option<Instant>,
     campaigned: Option<Instant>,
+    election: Option<Instant>,
     resigned: Option<Instant>,
 }
 
@@ -100,17 +101,21 @@ impl Observer {
             since_contact: self.leader_contact.silence(),
             since_disconnect: since(events.disconnected),
             since_campaign: since(events.campaigned),
+            since_election: since(events.election),
             since_resignation: since(events.resigned),
         }
     }
 
-    /// Checks a vote request, which this node has received or is about to send.
+    /// Checks a vote request that this node has received, or a vote or pre-vote request that it is
+    /// about to send. Records the election if the request is permitted.
     pub fn check_vote(&self, request: &VoteRequest) -> Result<(), Objection> {
         self.facts().may_support(Candidate {
             term: Some(request.vote.leader_id.term),
             is_successor: is_forced(request),
             ..pre_candidate(request)
-        })
+        })?;
+        self.events.lock().election = Some(Instant::now());
+        Ok(())
     }
 
     pub fn check_pre_vote(&self, request: &VoteRequest) -> Result<(), Objection> {

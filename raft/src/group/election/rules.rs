@@ -52,6 +52,8 @@ pub(crate) struct Facts {
     pub since_disconnect: Duration,
     /// The time since the last campaign that [`Campaign::After`] has started.
     pub since_campaign: Duration,
+    /// The time since this node last asked for a vote or a pre-vote, or was asked for a vote.
+    pub since_election: Duration,
     /// The time since this witness resigned for lack of progress.
     pub since_resignation: Duration,
 }
@@ -223,7 +225,10 @@ impl Facts {
         let leader = view.leader.filter(|_| view.role == Role::Follower)?;
         // Requests that were queued at the disconnect can be recorded shortly after it.
         let has_returned = self.since_contact + CAMPAIGN_STEP < self.since_disconnect;
-        if has_returned || self.since_campaign <= self.since_disconnect {
+        // The view shows a vote only after its fsync. A campaign would end that election's term.
+        let has_begun = self.since_election <= self.since_disconnect
+            && !sabotage::on(Sabotage::ElectionRestarted);
+        if has_returned || has_begun || self.since_campaign <= self.since_disconnect {
             return None;
         }
         let is_eligible = |voter: &&NodeId| **voter != leader && !view.witnesses.contains(voter);

@@ -40,7 +40,7 @@ impl Voter {
     pub fn of(link: &Link, log: &Log, term: u64, lease: Duration) -> Voter {
         let now = Instant::now();
         let grant = link.lease_grant(term);
-        let is_recent = grant.is_some_and(|grant| now < grant.sent + lease.max(RESPONDS_WITHIN));
+        let is_recent = grant.is_some_and(|grant| responds(now - grant.sent, lease));
         if !is_recent || link.connected_at().is_none() {
             return Voter::Unresponsive;
         }
@@ -59,6 +59,11 @@ impl Voter {
             Voter::Stores
         }
     }
+}
+
+/// Returns whether a connected voter counts, if its last response is to a request of this `age`.
+fn responds(age: Duration, lease: Duration) -> bool {
+    age < lease || (age < RESPONDS_WITHIN && !sabotage::on(Sabotage::LateVoterMissing))
 }
 
 /// The leader's own disk: the end of its stored entries, and the time since which later entries
@@ -105,6 +110,20 @@ pub(crate) fn check(voters: impl ExactSizeIterator<Item = Voter>) -> Result<(), 
 mod tests {
     use super::Voter::*;
     use super::*;
+
+    #[test]
+    fn a_connected_voter_counts_for_a_second_or_a_longer_lease() {
+        for (age_ms, lease_ms, expected) in [
+            (299, 300, true),
+            (999, 300, true),
+            (1000, 300, false),
+            (2999, 3000, true),
+            (3000, 3000, false),
+        ] {
+            let [age, lease] = [age_ms, lease_ms].map(Duration::from_millis);
+            assert_eq!(responds(age, lease), expected, "a response after {age:?}");
+        }
+    }
 
     #[test]
     fn a_write_is_refused_if_its_majority_needs_a_voter_that_cannot_store_it() {

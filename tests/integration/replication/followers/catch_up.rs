@@ -360,6 +360,8 @@ async fn a_restarted_node_remembers_that_a_peer_had_more_entries() {
     let mut held = Held::start(Absence::Killed, true).await;
     let third = 3 - held.leader - held.follower;
     held.cluster.kill(&[held.leader, held.follower]);
+    // The peer's reports no longer count as those of a follower with a leader.
+    sleep(Duration::from_secs(20)).await;
     held.cluster.spawn(held.follower);
     sleep(Duration::from_secs(1)).await;
     held.cluster.kill(&[third]);

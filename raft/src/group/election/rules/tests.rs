@@ -43,6 +43,7 @@ fn facts(words: &str) -> Facts {
         since_contact: ms(if has("contacted") { 0 } else { 200 }),
         since_disconnect: since("disconnected", 200),
         since_campaign: since("campaigned", 10),
+        since_election: since("voted", 10),
         since_resignation: since("resigned", 2000),
     }
 }
@@ -115,6 +116,7 @@ fn a_node_campaigns_only_if_it_would_vote_for_itself() {
         ("disconnected", Ok(After(ms(160)))),
         ("disconnected contacted", Ok(OnTimeout)),
         ("disconnected campaigned", Ok(OnTimeout)),
+        ("disconnected voted", Ok(OnTimeout)),
         ("disconnected new", Err(LeaseMayHold)),
         ("disconnected wiped", Err(Resyncing)),
         ("restarted ahead", Err(waits(2000))),
