@@ -15,7 +15,7 @@ const MQADMIN_SECTIONS: [(&str, &str); 3] = [
 ];
 
 /// Reference pages that describe how a broker responds to `mqadmin`.
-const MQADMIN_PAGES: [&str; 2] = ["limitations.md", "protocol.md"];
+const MQADMIN_PAGES: [&str; 1] = ["protocol.md"];
 
 /// Returns the code spans and code blocks that call `mqadmin`.
 fn mqadmin_commands(markdown: &str) -> Vec<String> {

@@ -159,7 +159,7 @@ pub enum FaultKind {
 /// Number of cases in [`Schedule::add`].
 const KINDS: usize = 14;
 /// The cases of [`Schedule::add`] that a strict run may use. They exclude a new slave, because a
-/// promotion cannot know a slave that joined the lost master (`docs/reference/limitations.md`).
+/// promotion cannot know a slave that joined the lost master (`docs/reference/modes.md`).
 const STRICT_KINDS: [usize; 9] = [0, 1, 2, 3, 4, 5, 6, 11, 12];
 
 impl Plan {

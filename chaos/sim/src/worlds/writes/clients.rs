@@ -29,7 +29,7 @@ pub(super) const ISOLATION: &str = "I-47 a hostile client delays only itself";
 const LATENCY_MAX_MS: u64 = 500;
 const PIPELINE_MAX: usize = 64;
 /// A client outwaits every pause of its node. A client that gave up and continued at another node
-/// could be overtaken by its own request (docs/reference/limitations.md).
+/// could be overtaken by its own request (docs/reference/durability.md#clients-that-give-up).
 const TIMEOUT: Duration = Duration::from_millis(PAUSE_MAX_MS + 3000);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
