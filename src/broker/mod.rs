@@ -27,7 +27,7 @@ use quorumlog_raft::tasks::Tasks;
 
 pub(crate) use self::admin::controller_metadata;
 pub(crate) use self::admin::groups::requested_group;
-pub(crate) use self::admin::ha::IDENTIFY;
+pub(crate) use self::admin::ha::{IDENTIFY, exchange};
 pub(crate) use self::context::system_properties::{check_reserve, missing_feature};
 
 use self::context::Context;

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{Cluster, PEER_QUERY_TIMEOUT, wait_for_change};
 
 /// Name of the file in the data directory that holds this node's copy of the downtime ledger.
-const FILE: &str = "downtime";
+pub(crate) const FILE: &str = "downtime";
 /// The interval at which a leader checks that it accepts sends.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval at which a follower copies the leader's ledger. An outage that begins with the loss

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::error::StartError;
 use super::lookup::Lookup;
-use crate::broker::Node;
+use crate::broker::{Node, exchange};
 use crate::client::{ClientError, Connector, Request};
 use crate::config::Config;
 use crate::protocol::codes::request as code;
@@ -234,18 +234,20 @@ impl<'a> Discovery<'a> {
             None => request.with("brokerId", self.config.broker_id()),
         };
         if let Some(site) = &self.config.main_site {
-            request = request.with("asyncLearnerOf", &site.group);
+            request = request.with(exchange::ASYNC_LEARNER_OF, &site.group);
         }
         if let Some(id) = own_id {
-            request = request.with("group", &group.name).with("slaveNode", id);
+            request = request
+                .with("group", &group.name)
+                .with(exchange::SLAVE_NODE, id);
         }
         let response = self.connector.call(address, &request).await?;
         let text = |name| response.ext.text(name).unwrap_or_default().to_string();
         Ok(Master {
             group: text("group"),
-            node: response.number("masterNode")? as NodeId,
-            peer_address: text("masterHaAddress"),
-            slave: response.number("slaveNode")? as NodeId,
+            node: response.number(exchange::MASTER_NODE)? as NodeId,
+            peer_address: text(exchange::MASTER_HA_ADDRESS),
+            slave: response.number(exchange::SLAVE_NODE)? as NodeId,
         })
     }
 

@@ -226,4 +226,9 @@ mod tests {
         samples.add("public key", &key.cert[0]);
         samples.assert_recorded("level-1/cluster-key.txt");
     }
+
+    #[test]
+    fn the_name_of_the_protocol_is_frozen() {
+        assert_eq!(PROTOCOL, b"quorumlog-cluster/1");
+    }
 }

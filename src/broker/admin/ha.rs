@@ -26,6 +26,18 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
 /// Extension field of `GET_BROKER_HA_STATUS` that requests only the identity of the process.
 pub(crate) const IDENTIFY: &str = "identify";
 
+/// Extension fields of `EXCHANGE_BROKER_HA_INFO`, by which a slave joins its master.
+pub(crate) mod exchange {
+    /// In the request of a remote replica: the group name at the main site.
+    pub(crate) const ASYNC_LEARNER_OF: &str = "asyncLearnerOf";
+    /// The node id of the slave. The first request of a slave has none.
+    pub(crate) const SLAVE_NODE: &str = "slaveNode";
+    /// In the response: the node id of the master.
+    pub(crate) const MASTER_NODE: &str = "masterNode";
+    /// In the response: the peer address of the master.
+    pub(crate) const MASTER_HA_ADDRESS: &str = "masterHaAddress";
+}
+
 /// Maximum number of slaves. Every broker that joins with an empty data directory gets a new node
 /// id and stays a member until it is removed.
 const SLAVES_MAX: usize = 32;
@@ -85,7 +97,10 @@ async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     }
     let ext = &request.frame().header.ext;
     let own = &node.config.group;
-    let (controllers, remote_of) = (ext.text("controllerAddr"), ext.text("asyncLearnerOf"));
+    let (controllers, remote_of) = (
+        ext.text("controllerAddr"),
+        ext.text(exchange::ASYNC_LEARNER_OF),
+    );
     match remote_of {
         Some(group) => check_remote(node, controllers, group).map_err(refuse)?,
         None => check_mode(node, controllers).map_err(refuse)?,
@@ -102,7 +117,7 @@ async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
         return Err(refuse(format!("this is the master of {ours}, not of {name}")).into());
     }
     let group = &node.cluster.group;
-    let known = ext.i64("slaveNode")?.map(|id| id.unsigned_abs());
+    let known = ext.i64(exchange::SLAVE_NODE)?.map(|id| id.unsigned_abs());
     let mut replaced = Vec::new();
     if known.is_some_and(|slave| is_remote(slave) != remote_of.is_some()) {
         return Err(refuse("slaveNode is invalid".into()).into());
@@ -139,10 +154,10 @@ async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     }
     Ok(Reply::new(response::SUCCESS)
         .with("group", group.name())
-        .with("masterNode", own.node)
-        .with("masterHaAddress", &own.peers[&own.node])
+        .with(exchange::MASTER_NODE, own.node)
+        .with(exchange::MASTER_HA_ADDRESS, &own.peers[&own.node])
         .with("masterAddress", node.address())
-        .with("slaveNode", slave))
+        .with(exchange::SLAVE_NODE, slave))
 }
 
 /// Checks that a slave with the identity `slave` of the log `group` may replicate to `address`.

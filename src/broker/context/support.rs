@@ -64,4 +64,9 @@ mod tests {
             assert_eq!(lacking(members, witnesses, &announcements), expected);
         }
     }
+
+    #[test]
+    fn the_name_of_the_feature_is_frozen() {
+        assert_eq!(PRIORITY_TOPICS, "priorityTopics");
+    }
 }

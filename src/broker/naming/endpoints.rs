@@ -433,3 +433,27 @@ fn data_version(server: &impl NameServer, request: &Request) -> Result<Reply, Re
         .with(IS_QUORUMLOG, true)
         .with_body(body.unwrap_or_default()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fields_between_nodes_and_name_servers_are_frozen() {
+        assert_eq!(ALL_TOPICS, "allTopics");
+        assert_eq!(TOPICS_FROM, "topicsFrom");
+        assert_eq!(TOPICS_BEFORE, "topicsBefore");
+        assert_eq!(LOST_MAJORITY, "lostMajority");
+        assert_eq!(GROUP_ADDRESS, "groupAddress");
+        assert_eq!(LISTED, "listed");
+        assert_eq!(MEMBERSHIP, "membership");
+        assert_eq!(CLAIM, "claim");
+        assert_eq!(CONFLICT, "conflict");
+        assert_eq!(IS_QUORUMLOG, "quorumlog");
+        assert_eq!(ALLOWS_PARTIAL, "allowsPartial");
+        assert_eq!(WAS_REPLICATED, "wasReplicated");
+        assert_eq!(GRPC_ADDRESSES, "grpcAddresses");
+        assert_eq!(GRPC_REACHABLE, "grpcReachable");
+        assert_eq!(LOST_BROKERS, "lostBrokers");
+    }
+}

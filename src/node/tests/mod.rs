@@ -648,6 +648,7 @@ async fn a_blank_setting_restores_the_value_from_the_file() {
 mod access;
 mod at_most_once;
 mod fairness;
+mod frozen;
 mod group;
 mod grpc;
 mod limits;

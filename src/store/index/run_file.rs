@@ -294,4 +294,10 @@ mod tests {
             [0, 1, 2, 3]
         );
     }
+
+    #[test]
+    fn the_suffix_and_the_magic_number_are_frozen() {
+        assert_eq!(SUFFIX, ".run");
+        assert_eq!(&MAGIC, b"QLKRUN1\n");
+    }
 }

@@ -5,9 +5,11 @@ use std::path::Path;
 use super::support::{DIR, open, segment_path, three_segments};
 use crate::env::recorded::Samples;
 use crate::history::{self, Summary};
-use crate::log::Note;
 use crate::log::format::codec::{encode_members, framed};
+use crate::log::format::{generation, header, names, snapshot};
+use crate::log::{AddressList, Note};
 use crate::types::{AppliedMark, Checkpoint, EntryId, Members, Peer, Stamp, Terms};
+use crate::types::{REMOTE_IDS, UNKNOWN_CANDIDATE, first_term_of};
 
 const BLOCK: usize = 4096;
 
@@ -75,4 +77,35 @@ async fn level_1_has_the_recorded_files() {
     samples.add("entries", &last[4 * BLOCK..][..mark.end as usize]);
     samples.add("membership", &encode_members(&mark.members));
     samples.assert_recorded("level-1/log-files.txt");
+}
+
+/// A version that ignored one of these files would lose a restriction, or its peers.
+#[test]
+fn the_names_of_optional_files() {
+    assert_eq!(names::DAMAGED, "damaged");
+    assert_eq!(names::FENCED, "fenced");
+    assert_eq!(names::FOUNDER, "founder");
+    assert_eq!(names::RESYNC_MARKER, "unfilled");
+    assert_eq!(names::UNRECOVERED, "unrecovered");
+    assert_eq!(snapshot::RECEIVED, "snapshot.received");
+    assert_eq!(AddressList::Fence.file_name(), "fence-list");
+    assert_eq!(AddressList::Voters.file_name(), "voter-list");
+}
+
+#[test]
+fn the_marks_of_backups_and_recoveries() {
+    let block = [&[0; 2048][..], b"QLBACKUP"].concat();
+    assert!(header::has_backup_stamp(&block));
+    assert_eq!(generation::next_name("g", 7), "g.recovered-7");
+    assert_eq!(
+        generation::rehearsal_name("g", 7),
+        "g.recovered-rehearsal-7"
+    );
+}
+
+#[test]
+fn the_ranges_of_ids_and_terms() {
+    assert_eq!(REMOTE_IDS, 1_000_001..1 << 31);
+    assert_eq!(UNKNOWN_CANDIDATE, 1 << 63);
+    assert_eq!(first_term_of(1), 1 << 42);
 }

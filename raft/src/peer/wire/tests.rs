@@ -196,3 +196,8 @@ async fn the_frames_of_level_1_are_frozen() {
     }
     samples.assert_recorded("level-1/peer-frames.txt");
 }
+
+#[test]
+fn the_id_of_a_fencing_caller_is_frozen() {
+    assert_eq!(handshake::FENCING_CALLER, 0);
+}
