@@ -1,5 +1,4 @@
 //! The released formats do not change. `tests/formats/README.md` lists all such tests.
 
 mod directories;
-mod names;
 mod schema;

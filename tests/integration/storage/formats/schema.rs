@@ -18,23 +18,23 @@ const UNFROZEN: [&str; 4] = ["cli/", "import/", "migration/", "server/web/"];
 const INDENT: &str = "\n    ";
 
 /// An item, a field, a variant or a row of a table.
-pub(super) struct Part {
+struct Part {
     attributes: Vec<String>,
     is_public: bool,
     /// The tokens after the attributes and the visibility.
     tokens: Vec<TokenTree>,
 }
 
-pub(super) fn is_punct(token: &TokenTree, wanted: char) -> bool {
+fn is_punct(token: &TokenTree, wanted: char) -> bool {
     matches!(token, TokenTree::Punct(punct) if punct.as_char() == wanted)
 }
 
-pub(super) fn is_block(token: &TokenTree) -> bool {
+fn is_block(token: &TokenTree) -> bool {
     matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace)
 }
 
 /// Returns the content of the first pair of brackets of any kind.
-pub(super) fn content(tokens: &[TokenTree]) -> Vec<TokenTree> {
+fn content(tokens: &[TokenTree]) -> Vec<TokenTree> {
     let stream = tokens.iter().find_map(|token| match token {
         TokenTree::Group(group) => Some(group.stream()),
         _ => None,
@@ -54,7 +54,7 @@ fn list(tokens: &[TokenTree]) -> Vec<Part> {
 }
 
 /// Formats tokens independently of their layout and comments.
-pub(super) fn text(tokens: &[TokenTree]) -> String {
+fn text(tokens: &[TokenTree]) -> String {
     let mut out = String::new();
     for token in tokens {
         let next = match token {
@@ -212,11 +212,11 @@ fn split(block: &[TokenTree]) -> Vec<Part> {
     items.filter_map(Part::parse).collect()
 }
 
-pub(super) fn parse(source: &str) -> Vec<Part> {
+fn parse(source: &str) -> Vec<Part> {
     split(&Vec::from_iter(source.parse::<TokenStream>().unwrap()))
 }
 
-pub(super) fn definitions(items: &[Part]) -> Vec<String> {
+fn definitions(items: &[Part]) -> Vec<String> {
     items.iter().flat_map(|item| define(item, items)).collect()
 }
 
