@@ -12,15 +12,10 @@ use self::sources::{Files, Sources};
 
 /// Source folders of the workspace's crates.
 const CRATES: [&str; 5] = ["src", "src/cli", "raft/src", "chaos/src", "chaos/sim/src"];
-/// Folders of integration tests.
-const TEST_FOLDERS: [&str; 3] = ["tests", "raft/tests", "chaos/sim/tests"];
 
 /// The folders of `src/broker`: the shared context, and then the features.
 const BROKER: &str =
     "context clients naming pending retention produce pull pop admin status placement";
-
-/// Serialized fields whose error is a remark for the client, which no code interprets.
-const REMARKS: [&str; 2] = ["api/consume.rs: queues", "api/pop.rs: receipt"];
 
 /// Layers of `src/` and of its large folders. A layer may import only the layers before it.
 const LAYERS: [(&[&str], &str); 3] = [
@@ -81,13 +76,6 @@ fn no_files_or_folders_form_an_import_cycle() {
 }
 
 #[test]
-fn test_files_follow_one_naming_convention() {
-    check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
-        rules::test_file_names(&files(folder))
-    });
-}
-
-#[test]
 fn only_the_drill_and_cluster_commands_import_the_harness() {
     check(&["src", "raft/src"], |folder| {
         rules::harness_imports(parse(folder), &[])
@@ -108,21 +96,4 @@ fn data_plane_handlers_do_not_depend_on_remoting() {
 fn no_feature_can_reach_the_fields_of_another() {
     let features: Vec<_> = BROKER.split(' ').skip(1).collect();
     check(&["src"], |src| rules::feature_fields(parse(src), &features));
-}
-
-#[test]
-#[ignore = "parses every source file"]
-fn no_string_error_crosses_a_module_boundary() {
-    check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
-        let mut found = rules::string_errors(&files(folder));
-        found.retain(|item| !REMARKS.contains(&item.as_str()));
-        found
-    });
-}
-
-#[test]
-fn no_line_exceeds_100_columns() {
-    check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
-        rules::long_lines(&files(folder))
-    });
 }

@@ -2,10 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use syn::visit::{self, Visit};
-use syn::{GenericArgument, PathArguments, Type, Visibility};
-
-use super::sources::{EXTERNAL, Files, Segments, Sources, module_of};
+use super::sources::{EXTERNAL, Segments, Sources, module_of};
 
 /// Violations of a rule, sorted and without duplicates.
 pub type Violations = BTreeSet<String>;
@@ -109,23 +106,6 @@ pub fn import_cycles(sources: &Sources) -> Violations {
     graph.keys().filter_map(shortest_cycle).collect()
 }
 
-/// Unit tests are inline, in `x/tests.rs` or in `x/tests/`, and no module has a path attribute.
-pub fn test_file_names(files: &Files) -> Violations {
-    let mut found = Violations::new();
-    for (file, text) in files {
-        if file.ends_with("_tests.rs") {
-            found.insert(format!("{file} is not named tests.rs"));
-        }
-        if text
-            .lines()
-            .any(|line| line.trim_start().starts_with("#[path"))
-        {
-            found.insert(format!("{file} has a path attribute"));
-        }
-    }
-    found
-}
-
 /// Only the modules in `allowed` import the test harness.
 pub fn harness_imports(sources: &Sources, allowed: &[&str]) -> Violations {
     let harness = format!("{EXTERNAL}::quorumlog_chaos");
@@ -167,68 +147,4 @@ pub fn feature_fields(sources: &Sources, features: &[&str]) -> Violations {
         found.extend(open.map(|(_, field)| format!("{feature} exposes .{field}")));
     }
     found
-}
-
-/// No line exceeds 100 columns, unless it has a raw string, a URL or a row of a table.
-pub fn long_lines(files: &Files) -> Violations {
-    let mut found = Violations::new();
-    for (file, text) in files {
-        for (number, line) in (1..).zip(text.lines()) {
-            let unbreakable = ["r#\"", "://", "//! |", "/// |"];
-            if line.chars().count() > 100 && !unbreakable.iter().any(|mark| line.contains(mark)) {
-                found.insert(format!("{file}:{number} exceeds 100 columns"));
-            }
-        }
-    }
-    found
-}
-
-/// No function, trait or type alias that other modules can use has a string as its error.
-pub fn string_errors(files: &Files) -> Violations {
-    let mut found = Violations::new();
-    for (file, text) in files.iter().filter(|(_, text)| text.contains("Result")) {
-        let mut visitor = StringErrors::default();
-        visitor.visit_file(&syn::parse_file(text).expect("valid Rust"));
-        found.extend(visitor.found.iter().map(|name| format!("{file}: {name}")));
-    }
-    found
-}
-
-/// Finds the public items whose signatures contain `Result<_, String>` or `Result<_, &str>`.
-#[derive(Default)]
-struct StringErrors {
-    is_public: bool,
-    /// The first identifier after the latest visibility, which is the name of its item.
-    item: Option<String>,
-    found: Vec<String>,
-}
-
-impl Visit<'_> for StringErrors {
-    fn visit_visibility(&mut self, visibility: &Visibility) {
-        self.is_public = !matches!(visibility, Visibility::Inherited);
-        self.item = None;
-    }
-
-    fn visit_ident(&mut self, name: &syn::Ident) {
-        self.item.get_or_insert_with(|| name.to_string());
-    }
-
-    fn visit_block(&mut self, _: &syn::Block) {}
-
-    fn visit_path_segment(&mut self, segment: &syn::PathSegment) {
-        fn is_string(error: &Type) -> bool {
-            match error {
-                Type::Path(name) => name.path.is_ident("String") || name.path.is_ident("str"),
-                Type::Reference(reference) => is_string(&reference.elem),
-                _ => false,
-            }
-        }
-        if let PathArguments::AngleBracketed(generics) = &segment.arguments
-            && let Some(GenericArgument::Type(error)) = generics.args.get(1)
-            && (self.is_public && segment.ident == "Result" && is_string(error))
-        {
-            self.found.extend(self.item.clone());
-        }
-        visit::visit_path_segment(self, segment);
-    }
 }

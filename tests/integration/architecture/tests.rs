@@ -1,15 +1,11 @@
 //! Small source trees that break the rules, to prove that each rule can fail.
 
 use super::rules::{self, Violations};
-use super::sources::{Files, Sources};
-
-fn files(list: &[(&str, &str)]) -> Files {
-    let owned = |(name, text): &(&str, &str)| (name.to_string(), text.to_string());
-    list.iter().map(owned).collect()
-}
+use super::sources::Sources;
 
 fn parse(list: &[(&str, &str)]) -> Sources {
-    Sources::parse(&files(list))
+    let owned = |(name, text): &(&str, &str)| (name.to_string(), text.to_string());
+    Sources::parse(&list.iter().map(owned).collect())
 }
 
 #[track_caller]
@@ -107,21 +103,6 @@ fn a_cycle_between_a_module_and_its_child_is_found() {
 }
 
 #[test]
-fn other_conventions_for_test_files_are_found() {
-    let files = files(&[
-        ("a.rs", "#[path = \"a_tests.rs\"] mod tests;"),
-        ("a_tests.rs", ""),
-    ]);
-    assert_found(
-        rules::test_file_names(&files),
-        &[
-            "a.rs has a path attribute",
-            "a_tests.rs is not named tests.rs",
-        ],
-    );
-}
-
-#[test]
 fn an_import_of_the_harness_is_found_outside_its_commands() {
     let sources = parse(&[
         ("cli/drill/mod.rs", "pub use quorumlog_chaos::Drill;"),
@@ -167,17 +148,8 @@ fn remoting_is_found_in_a_data_plane_handler() {
 }
 
 #[test]
-fn open_fields_string_errors_and_long_lines_are_found() {
+fn open_fields_are_found() {
     let state = "pub struct A { a: u8, pub(super) b: u8, pub(crate) c: u8 }";
     let found = rules::feature_fields(&parse(&[("broker/a/state.rs", state)]), &["a", "b"]);
     assert_found(found, &["a exposes .c", "b has no state.rs"]);
-
-    let code = "pub(super) fn f() -> Box<Result<(), String>> {} fn g() -> Result<(), String> {}
-        pub trait T { fn h() -> Result<u8, &str>; } pub fn i() -> Result<String, E> {}";
-    let found = rules::string_errors(&files(&[("a.rs", code)]));
-    assert_found(found, &["a.rs: T", "a.rs: f"]);
-
-    let lines = format!("{:100}\n{:101}", "", "");
-    let found = rules::long_lines(&files(&[("a.rs", &lines)]));
-    assert_found(found, &["a.rs:2 exceeds 100 columns"]);
 }

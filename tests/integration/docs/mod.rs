@@ -4,7 +4,7 @@
 mod commands;
 mod demo;
 mod links;
-mod rules;
+mod markup;
 mod translations;
 
 use std::path::{Path, PathBuf};
