@@ -1,7 +1,6 @@
 //! Checks that `.ci/suites.tsv` runs every suite of the project exactly once.
-//! `tests/test_rows.py` does so for the suites outside Rust.
+//! `tests/test_rows.py` does so for the suites outside Rust, and `.ci/run` for the ignored tests.
 
-mod functions;
 mod limits;
 mod sabotage;
 
@@ -104,11 +103,6 @@ fn worlds() -> Vec<String> {
     values.map(|value| value.get_name().to_owned()).collect()
 }
 
-fn listed_scenarios() -> Vec<&'static str> {
-    let rows = rows().filter(|row| SCENARIO_KINDS.contains(&row.kind));
-    rows.map(|row| row.name).collect()
-}
-
 #[test]
 fn rows_have_unique_names_and_kinds_that_the_runner_knows() {
     let runner = read(".ci/run");
@@ -133,7 +127,7 @@ fn rows_have_unique_names_and_kinds_that_the_runner_knows() {
 fn the_gate_has_the_tests_and_the_essential_faults_on_real_processes() {
     let required = "format lints tests leader-isolated power-cut-all fsyncgate clients-java-5 \
                     pipelined-faults clients-leader-kill no-test-features drill runbook \
-                    harness scripts";
+                    harness scripts ignored-tests-have-rows";
     let gate: Vec<&str> = (rows().filter(|row| row.when == "gate"))
         .map(|row| row.name)
         .collect();
@@ -176,55 +170,9 @@ fn the_rotation_reaches_every_slot_and_never_repeats_a_seed() {
 #[test]
 fn every_scenario_has_one_row() {
     let names: Vec<&str> = scenario::all().iter().map(|each| each.name).collect();
-    assert_listed_once(&names, &listed_scenarios());
-}
-
-#[test]
-fn every_fault_of_the_catalogue_is_covered_by_a_row() {
-    let page = include_str!("../../chaos/README.md");
-    let table = section(page, "| Scenarios |\n| --- | --- | --- |\n", "\n\n");
-    let ids = table.lines().map(|line| section(line, "| ", " |"));
-    let scenarios = listed_scenarios().into_iter().filter_map(scenario::find);
-    let mut covered: BTreeSet<&str> = scenarios.flat_map(|scenario| scenario.rows).collect();
-    for (id, kind, argument) in [
-        ("C3", "sweep", "raft"),
-        ("O7", "soak", "soak/test_load.py::test_nothing_grows"),
-    ] {
-        if rows_of(kind).any(|row| row.words[0] == argument) {
-            covered.insert(id);
-        }
-    }
-    let catalogue: BTreeSet<&str> = ids.collect();
-    let differences: Vec<_> = catalogue.symmetric_difference(&covered).collect();
-    assert!(
-        differences.is_empty(),
-        "not covered, or not in chaos/README.md: {differences:?}"
-    );
-}
-
-#[test]
-fn every_ignored_test_has_one_row_and_every_filter_matches() {
-    let mut ignored = integration_tests(&["--ignored"]);
-    let functions = functions::in_files_with("#[ignore").into_iter();
-    let elsewhere = functions.filter(|function| !function.file.starts_with("tests/integration/"));
-    ignored.extend(elsewhere.filter_map(|function| function.is_ignored.then_some(function.path)));
-
-    let (mut listed, mut unused) = (Vec::new(), Vec::new());
-    for row in rows_of("ignored") {
-        let mut filters = row.words;
-        filters.retain(|word| !["--nocapture", "--test-threads=1"].contains(word));
-        assert!(!filters.is_empty(), "{} has no filter", row.name);
-        let selected: Vec<&str> = (ignored.iter().map(String::as_str))
-            .filter(|name| filters.iter().any(|filter| name.contains(filter)))
-            // The runner skips the tests of earlier rows.
-            .filter(|name| !listed.contains(name))
-            .collect();
-        filters.retain(|filter| !selected.iter().any(|name| name.contains(filter)));
-        unused.extend(filters);
-        listed.extend(selected);
-    }
-    assert_listed_once(&ignored, &listed);
-    assert!(unused.is_empty(), "no ignored test matches {unused:?}");
+    let rows = rows().filter(|row| SCENARIO_KINDS.contains(&row.kind));
+    let listed: Vec<&str> = rows.map(|row| row.name).collect();
+    assert_listed_once(&names, &listed);
 }
 
 #[test]

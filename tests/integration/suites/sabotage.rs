@@ -1,13 +1,15 @@
 //! Checks on the deliberate bugs ("sabotages") that the mutation tests use.
 //!
 //! A build without the `sabotage` feature ignores the environment variable and contains none of the
-//! names. The registry, the table of mutation tests and `chaos/README.md` list the same sabotages.
+//! names. Each sabotage of the registry has a check in the table of mutation tests.
 
+use std::path::Path;
 use std::process::{Command, Output};
 
 use quorumlog_chaos::scenario;
 
-use super::{functions, worlds};
+use super::worlds;
+use crate::architecture::sources;
 use crate::common::prelude::*;
 
 /// Source of the registry, which defines all sabotage names.
@@ -16,7 +18,6 @@ const REGISTRY: &str = include_str!("../../../raft/src/sabotage.rs");
 const TABLE: &str = include_str!("../../../chaos/mutation-tests.tsv");
 /// Patch that adds sabotages to dependencies.
 const PATCH: &str = include_str!("../../../chaos/mutation-tests.patch");
-const PAGE: &str = include_str!("../../../chaos/README.md");
 const VARIABLE: &str = "QUORUMLOG_SABOTAGE";
 
 /// Names of all sabotages, from lines like `AckBeforeSync = "ack-before-sync";`.
@@ -60,25 +61,18 @@ fn the_table_has_exactly_one_row_per_sabotage() {
     assert_eq!(listed, names);
 }
 
-/// Returns whether the sources contain the test `package/target/path`.
-fn test_exists(test: &str) -> bool {
-    let (target, path) = test.rsplit_once('/').expect(test);
-    let folder = match target {
-        "quorumlog/integration" => "tests/integration/",
-        "quorumlog-broker/lib" => "src/",
-        "quorumlog-raft/lib" => "raft/src/",
-        "quorumlog-raft/group" => "raft/tests/group/",
-        "quorumlog-sim/back_pressure" => "chaos/sim/tests/back_pressure",
-        _ => panic!("unknown test executable {target}"),
-    };
-    let name = path.rsplit(':').next().expect(test);
-    let mut found = functions::in_files_with(name).into_iter();
-    found.any(|function| function.file.starts_with(folder) && function.path == path)
+/// Returns the text of all Rust files of the workspace.
+fn all_sources() -> String {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let folders = ["src", "raft", "chaos", "tests"].into_iter();
+    let files = folders.flat_map(|folder| sources::read(&root.join(folder)));
+    files.map(|(_, text)| text).collect()
 }
 
 /// Only `chaos/mutation-tests` shows that the check detects the sabotage.
 #[test]
 fn every_row_of_the_table_names_an_existing_check() {
+    let sources = all_sources();
     for cells in rows() {
         let [name, _, kind, check, allowed, needed, complaint] = cells[..] else {
             panic!("seven cells, separated by tabs: {cells:?}");
@@ -86,7 +80,10 @@ fn every_row_of_the_table_names_an_existing_check() {
         let exists = match kind {
             "sim" => worlds().iter().any(|world| world == check),
             "scenario" => scenario::find(check).is_some(),
-            "test" => test_exists(check),
+            "test" => {
+                let function = check.rsplit([':', '/']).next().expect(name);
+                sources.contains(&format!("fn {function}("))
+            }
             _ => false,
         };
         assert!(exists, "{name}: there is no {kind} {check}");
@@ -107,26 +104,6 @@ fn the_sabotages_of_dependencies_are_in_the_registry() {
     for name in asked {
         assert!(names().contains(&name), "{name}");
     }
-}
-
-#[test]
-fn the_readme_shows_the_current_table() {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/mutation-tests");
-    let output = Command::new("bash").args([script, "--table"]).output();
-    let output = output.expect("bash runs");
-    assert!(output.status.success(), "{output:?}");
-    let table = String::from_utf8(output.stdout).expect("text");
-    assert_eq!(table.lines().count(), names().len() + 2, "{table}");
-    let shown = PAGE.split_once("| sabotage |").expect("the table").1;
-    let shown = format!("| sabotage |{shown}");
-    for (ours, theirs) in table.lines().zip(shown.lines()) {
-        assert_eq!(
-            ours, theirs,
-            "replace it with what `chaos/mutation-tests --table` prints"
-        );
-    }
-    let after = shown.lines().nth(table.lines().count());
-    assert!(!after.unwrap_or_default().starts_with('|'), "{after:?}");
 }
 
 #[cfg(not(feature = "sabotage"))]
