@@ -6,6 +6,7 @@
 
 mod acks;
 mod agreement;
+mod checks;
 mod controller;
 mod durability_settings;
 mod group;
@@ -13,6 +14,8 @@ mod keys;
 mod kinds;
 mod limits;
 pub mod live;
+mod load;
+mod name_server;
 mod network;
 mod node;
 mod operations;
@@ -20,6 +23,7 @@ mod pair;
 mod properties;
 mod read;
 mod reload;
+mod replication;
 mod retention;
 #[cfg(test)]
 mod tests;
@@ -34,6 +38,7 @@ pub use group::{AddressError, MainSite, MembershipConfig, check_address, node_id
 pub use keys::{KeyError, check_public_key};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use limits::LimitsConfig;
+pub use name_server::NameServerConfig;
 pub use network::grpc::GrpcConfig;
 pub use network::security::{
     AuthConfig, ClientConfig, SecretConfig, SecurityConfig, password_files,
@@ -41,7 +46,7 @@ pub use network::security::{
 pub use network::security_dir;
 pub use network::tls::{ClientTlsConfig, IdentityFiles, ServerTlsConfig, TlsMode};
 pub use network::{Access, AddressCheck};
-pub use node::{Config, NameServerConfig};
+pub use node::Config;
 pub use operations::{LoggingConfig, WebConfig, without_secrets};
 pub use pair::{BrokerRole, standby_broker_id};
 pub use properties::variables::Variables;
