@@ -20,7 +20,8 @@ use quorumlog_raft::{NodeId, Role, is_remote};
 use tokio::time::Instant;
 
 use super::clock::{PeerTime, SKEW_WARNING_MS};
-use super::{Cluster, LOST_AFTER, PEER_QUERY_TIMEOUT, wait_for_change};
+use super::handle::leadership::LOST_AFTER;
+use super::{Cluster, PEER_QUERY_TIMEOUT, wait_for_change};
 use crate::api::REPLY_WITHIN;
 use crate::store::Command;
 

@@ -1,0 +1,89 @@
+//! Assembles the [`Cluster`] of a node, and starts its background tasks.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorumlog_raft::Group;
+use quorumlog_raft::tasks::Tasks;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::freshness::{announce_readiness, watch_freshness};
+use super::leadership::LOST_AFTER;
+use crate::cluster::acks::Acks;
+use crate::cluster::clock::Clock;
+use crate::cluster::consistency::barrier::Barrier;
+use crate::cluster::diagnosis::diagnose;
+use crate::cluster::endpoint::authorizer::Authorizer;
+use crate::cluster::forwarding::Forwarding;
+use crate::cluster::names::NodeNames;
+use crate::cluster::proposer::Proposer;
+use crate::cluster::stats::{self, downtime::Downtime, stages::WriteStages};
+use crate::cluster::stream::Stream;
+use crate::cluster::{Cluster, LocalReads};
+use crate::config::Config;
+use crate::limits::Limits;
+use crate::store::Store;
+
+impl Cluster {
+    /// Creates the handle and adds its background tasks to `tasks`.
+    pub(crate) fn new(config: &Config, group: Group, store: Store, tasks: &Tasks) -> Cluster {
+        let clock = Arc::new(Clock::new(group.env().clock.clone(), store.clone()));
+        let time = clock.clone();
+        let names = NodeNames {
+            master_slave: config.is_master_slave(),
+            group: group.clone(),
+            store: store.clone(),
+        };
+        let acks = Arc::new(Acks::new(group.clone(), config.acks, names.clone()));
+        tasks.spawn_finite("in-sync set", acks.clone().watch());
+        let policy = config.acks.is_enabled.then(|| acks.clone());
+        let now_ms = Box::new(move || time.log_time_ms());
+        let limits = Arc::new(Limits::new(&config.limits.values()));
+        let stages = Arc::new(WriteStages::new(group.reader().timeline().clone()));
+        let observed = group.clone();
+        let stream = Stream::new(group.incarnation(), move |refusal, arrived| {
+            diagnose(&observed, refusal, arrived)
+        });
+        let cluster = Cluster {
+            proposer: Proposer::new(group.clone(), now_ms, policy, stages.clone(), tasks),
+            stages,
+            acks,
+            stats: Arc::default(),
+            downtime: Arc::new(Downtime::new(group.env().clock.clone())),
+            names,
+            clock,
+            stream: Arc::new(stream),
+            write_hold: config.write_hold,
+            forwarding: Arc::new(Forwarding::new(group.clone(), limits.clone())),
+            limits,
+            authorizer: Arc::new(Authorizer::new(
+                config.security.auth.clone(),
+                &config.cluster,
+                store.users(),
+            )),
+            reads: Arc::new(LocalReads {
+                slave_read: config.slave_read,
+                started: Instant::now(),
+                master_timeout: config
+                    .is_master_slave()
+                    .then(|| LOST_AFTER.max(2 * config.election_max)),
+                registers: !config.name_servers.is_empty(),
+                lagged: Mutex::default(),
+                barrier: Barrier::default(),
+                outdated: watch::Sender::new(None),
+                lagging: watch::Sender::new(false),
+            }),
+            store,
+            tasks: tasks.handle(),
+            stops: watch::Sender::new(false),
+            group,
+        };
+        tasks.spawn("freshness", watch_freshness(cluster.clone()));
+        tasks.spawn("announce readiness", announce_readiness(cluster.clone()));
+        let stats = cluster.stats.clone();
+        let view = cluster.group.view();
+        tasks.spawn_finite("leader changes", stats::count_leader_changes(stats, view));
+        cluster
+    }
+}
