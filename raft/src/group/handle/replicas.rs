@@ -1,0 +1,105 @@
+//! The progress of the replicas, as their leader sees it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
+
+use crate::env::DEAD_AFTER;
+use crate::group::Group;
+use crate::group::membership::roles;
+use crate::peer::Link;
+use crate::sabotage::{self, Sabotage};
+use crate::types::{EntryId, InSync, NodeId, Role};
+
+impl Group {
+    /// Returns the in-sync set: this leader, and the connected members that accept entries and
+    /// satisfy `rule`. Empty if this node is not the leader. Cheap enough to call every
+    /// millisecond. A remote replica is never in the set.
+    pub fn in_sync(&self, rule: &InSync) -> BTreeSet<NodeId> {
+        let inner = &self.inner;
+        let view = inner.view.borrow();
+        let role = view.role;
+        let term = view.term;
+        // An idle follower responds only to heartbeats, so allow for three of them.
+        let heartbeats = 3 * inner.config.timers.heartbeat;
+        let unreachable_after = rule.unreachable_after.min(DEAD_AFTER).max(heartbeats);
+        let links = inner.links.all();
+        let keeps_up = |node: &NodeId| {
+            let Some(link) = links.get(node) else {
+                return *node == inner.config.node;
+            };
+            let heard = link.lease_grant(term).map(|grant| grant.sent.elapsed());
+            link.down_for().is_zero()
+                && (!link.is_rejecting(term) || sabotage::on(Sabotage::RejectingInSync))
+                && heard.is_some_and(|age| age < unreachable_after)
+                && self.behind(link, term) < rule.behind_max
+        };
+        let members = view.members.iter().copied();
+        let members = members.filter(|node| roles::counts(*node));
+        match role {
+            Role::Leader => members.filter(keeps_up).collect(),
+            _ => BTreeSet::new(),
+        }
+    }
+
+    /// Returns whether `node` has rejected an entry from this leader, for example because its disk
+    /// is full, and has not stored that entry since.
+    pub fn is_rejecting(&self, node: NodeId) -> bool {
+        let term = self.inner.view.borrow().term;
+        let link = self.inner.links.get(node);
+        link.is_some_and(|link| link.is_rejecting(term))
+    }
+
+    /// Returns the number of bytes of this leader's log that `node` has not acknowledged.
+    pub fn lag(&self, node: NodeId) -> u64 {
+        let term = self.inner.view.borrow().term;
+        let link = self.inner.links.get(node);
+        link.map_or(0, |link| self.behind(&link, term))
+    }
+
+    /// Returns the estimated time until `node` has caught up with this leader. Returns `None`
+    /// unless the replica is far behind and gains on the log.
+    pub fn catch_up_time(&self, node: NodeId) -> Option<Duration> {
+        self.inner.catch_up.time_left(node)
+    }
+
+    fn behind(&self, link: &Link, term: u64) -> u64 {
+        let log = &self.inner.log;
+        let matched = link.matched(term).unwrap_or_default();
+        let appended = log.appended().map_or(0, |id| id.index);
+        if matched.index >= appended {
+            0
+        } else {
+            log.end_position().saturating_sub(matched.end)
+        }
+    }
+
+    /// Yields the id of each node as soon as it has stored `entry`, which this node must have
+    /// created as leader. Remote replicas are omitted.
+    ///
+    /// This node is yielded only after its own write, because an entry can commit before the
+    /// leader's disk has it.
+    pub fn copies(&self, entry: EntryId) -> BoxStream<'static, NodeId> {
+        let links = self.inner.links.all();
+        let has = |link: Arc<Link>| async move {
+            link.has(entry).await;
+            Some(link.target)
+        };
+        let counted = links.values().filter(|link| roles::counts(link.target));
+        let others: FuturesUnordered<_> = counted.cloned().map(has).collect();
+        let inner = self.inner.clone();
+        let own = async move {
+            let is_durable = inner
+                .log
+                .durable()
+                .is_some_and(|id| id.index >= entry.index);
+            let is_there = is_durable || inner.log.barrier().await.is_ok();
+            is_there.then_some(inner.config.node)
+        };
+        let all = stream::select(others, stream::once(own));
+        Box::pin(all.filter_map(std::future::ready))
+    }
+}
