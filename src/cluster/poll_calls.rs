@@ -19,7 +19,7 @@ pub(super) struct PollCalls {
 }
 
 /// The permission for one call.
-pub(super) struct Turn<'a> {
+pub(super) struct PollCallPermit<'a> {
     _call: SemaphorePermit<'a>,
     _routine: Option<SemaphorePermit<'a>>,
 }
@@ -33,12 +33,12 @@ impl PollCalls {
     }
 
     /// Waits until a call is free.
-    pub async fn turn(&self, occasion: Occasion) -> Option<Turn<'_>> {
+    pub async fn turn(&self, occasion: Occasion) -> Option<PollCallPermit<'_>> {
         let routine = match occasion {
             Occasion::Routine => Some(self.routine.acquire().await.ok()?),
             Occasion::Woken => None,
         };
-        Some(Turn {
+        Some(PollCallPermit {
             _call: self.all.acquire().await.ok()?,
             _routine: routine,
         })

@@ -29,7 +29,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::shares::{Demand, OUTCOME_BYTES_MAX, Path, ROUND_WRITES, Turn, Usage, WriteLanes};
+use self::shares::{
+    Demand, LaneDecision, OUTCOME_BYTES_MAX, Path, ROUND_WRITES, Usage, WriteLanes,
+};
 use super::request::{RESPONSE_MARGIN, Request};
 use crate::api::{Outcome, Refusal, RequestKind, Responder};
 use crate::limits::Permit;
@@ -309,11 +311,11 @@ impl State {
             let fits_window = demand.fits_window(self.window_max);
             let has_room = fits_window && self.path.has_room_for(&demand, now);
             if !has_room && left > TRANSIT_TIME {
-                return Turn::Waits(write);
+                return LaneDecision::Waits(write);
             }
             if !has_room || self.path.is_too_slow_for(&demand, left, now) {
                 ended.push((write, Err(lack_of_room(fits_window))));
-                return Turn::Left(Usage::default());
+                return LaneDecision::Left(Usage::default());
             }
             Arc::make_mut(&mut write.request).id = Some(WriteId {
                 session: self.pass.session,
@@ -336,7 +338,7 @@ impl State {
                     total.bytes_of(demand.is_send) + demand.needs.bytes
                 },
             });
-            Turn::Left(demand.needs)
+            LaneDecision::Left(demand.needs)
         })
     }
 

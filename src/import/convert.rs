@@ -11,7 +11,7 @@ use super::catalog::{Catalog, is_internal};
 use super::consumers;
 use super::error::{Findings, ImportError};
 use super::pending::scheduled::due_ms;
-use super::pending::{Pending, is_tracked};
+use super::pending::{PendingMessages, is_tracked};
 use super::queues::Queues;
 use super::report::{Progress, QueueReport, Report};
 use super::source::Source;
@@ -128,8 +128,8 @@ impl Conversion<'_> {
     fn copy_messages(
         &mut self,
         progress: &mut dyn FnMut(Progress),
-    ) -> Result<Pending, ImportError> {
-        let (source, mut pending) = (self.source, Pending::default());
+    ) -> Result<PendingMessages, ImportError> {
+        let (source, mut pending) = (self.source, PendingMessages::default());
         let (log, (_, total)) = (&source.replica.log, self.queues.size(source));
         let (mut next_report, mut newest_ms, mut expired) = (0, 0, 0_u64);
         let expiry_ms = self.now_ms - i64::from(self.config.retention.hours) * HOUR_MS;
@@ -215,7 +215,7 @@ impl Conversion<'_> {
         self.sink.message(&copy, Some(offset))
     }
 
-    fn copy_pending(&mut self, pending: &mut Pending) -> Result<(), ImportError> {
+    fn copy_pending(&mut self, pending: &mut PendingMessages) -> Result<(), ImportError> {
         let log = &self.source.replica.log;
         let scheduled = pending.scheduled.take().into_iter();
         let scheduled = scheduled.map(|(position, message)| (position, message.delay_ms));

@@ -110,7 +110,7 @@ struct LaneWrites {
 }
 
 /// The permission to receive a large frame. Dropping it passes the turn on.
-pub struct Turn(
+pub struct LargeFramePermit(
     #[expect(dead_code, reason = "held until the drop")] [Option<OwnedSemaphorePermit>; 2],
 );
 
@@ -333,16 +333,16 @@ impl Account {
 
     /// Waits for the turn to receive a frame of `bytes` bytes. The frame may be received
     /// without a turn too, because the other frames may never be finished.
-    pub async fn large_frame_turn(&self, bytes: usize) -> Turn {
+    pub async fn large_frame_turn(&self, bytes: usize) -> LargeFramePermit {
         let take = async |from: &Arc<Semaphore>, within| {
             let permit = from.clone().acquire_many_owned(u32::try_from(bytes).ok()?);
             timeout(within, permit).await.ok()?.ok()
         };
         let lane = &self.lane.large_frames[usize::from(self.holding.is_stranger.load(Relaxed))];
         let Some(own) = take(lane, OWN_FRAMES_WAIT).await else {
-            return Turn([None, None]);
+            return LargeFramePermit([None, None]);
         };
-        Turn([
+        LargeFramePermit([
             Some(own),
             take(&self.buffers.large_frames, LARGE_FRAME_WAIT).await,
         ])

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use self::allocator::limit_malloc_arenas;
-pub use self::buffers::{Account, Buffers, SEND_WAIT_MAX, Turn, WriteClass};
+pub use self::buffers::{Account, Buffers, LargeFramePermit, SEND_WAIT_MAX, WriteClass};
 pub use self::decompression::{DecompressionPool, MeasuredBatch, Reservation};
 pub use self::log_rate::LogRateLimit;
 pub use self::machine::{default_limit, machine_memory_bytes};

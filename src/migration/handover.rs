@@ -64,7 +64,7 @@ pub(super) struct Handover {
 
 /// The next action for a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum HandoverStep {
     /// Store the list of write queues at the name servers.
     Pin,
     /// Set `order=true` on the replicas of the old group.
@@ -157,7 +157,7 @@ impl Handover {
     /// # Errors
     ///
     /// Fails if the order cannot be kept.
-    pub fn forward(&self) -> Result<Step, HandoverError> {
+    pub fn forward(&self) -> Result<HandoverStep, HandoverError> {
         if !self.is_old_closed() && self.is_new_open {
             return Err(HandoverError::BothOpen);
         }
@@ -166,37 +166,37 @@ impl Handover {
             return Err(HandoverError::MissingReplica);
         }
         Ok(if self.pin(false)?.is_due {
-            Step::Pin
+            HandoverStep::Pin
         } else if self.old.iter().any(|replica| !replica.is_marked) {
-            Step::Mark
+            HandoverStep::Mark
         } else if self.is_new_unlisted {
-            Step::AwaitRoutes
+            HandoverStep::AwaitRoutes
         } else if self.is_offered(&self.old_name) || !self.old.iter().all(ReplicaFence::holds) {
             // A repetition makes RocketMQ register again, which corrects a stale route.
-            Step::Close
+            HandoverStep::Close
         } else if self.is_new_open && self.is_offered(&self.new_name) {
-            Step::Done
+            HandoverStep::Done
         } else if self.is_new_open {
-            Step::AwaitRoutes
+            HandoverStep::AwaitRoutes
         } else if self.is_drained {
-            Step::Open
+            HandoverStep::Open
         } else {
-            Step::AwaitConsumers
+            HandoverStep::AwaitConsumers
         })
     }
 
     /// Returns the next step back towards the old group.
-    pub fn backward(&self) -> Result<Step, HandoverError> {
+    pub fn backward(&self) -> Result<HandoverStep, HandoverError> {
         Ok(if self.pin(true)?.is_due {
-            Step::Pin
+            HandoverStep::Pin
         } else if self.is_new_open {
-            Step::Close
+            HandoverStep::Close
         } else if self.is_offered(&self.new_name) {
-            Step::AwaitRoutes
+            HandoverStep::AwaitRoutes
         } else if self.is_drained {
-            Step::Done
+            HandoverStep::Done
         } else {
-            Step::AwaitConsumers
+            HandoverStep::AwaitConsumers
         })
     }
 }
@@ -235,8 +235,8 @@ impl Pause {
 ///
 /// One setting closes all topics at RocketMQ, so every topic must be prepared first. A drained
 /// topic opens without waiting for the consumers of other topics.
-pub(super) fn first_step(steps: &[Step]) -> Step {
-    use Step::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open, Pin};
+pub(super) fn first_step(steps: &[HandoverStep]) -> HandoverStep {
+    use HandoverStep::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open, Pin};
     let mut by_priority = [Open, Pin, Mark, AwaitRoutes, Close, AwaitConsumers].into_iter();
     by_priority
         .find(|step| steps.contains(step))

@@ -15,12 +15,12 @@ use super::consumers::{Ask, Connections};
 use super::context::{Context, hosts};
 use super::error::MoveError;
 use super::groups::routed_topics;
-use super::handover::Step;
+use super::handover::HandoverStep;
 use super::keys::{self, Standstill};
 use super::ordered::OrderedMove;
 use super::pin::QueueList;
 use super::spread::{Preview, Spread};
-use super::watch::{Verdict, Watch};
+use super::watch::{DrainReport, Watch};
 use crate::client::Request;
 use crate::protocol::codes::request as code;
 use crate::protocol::permission::{PERM_READ, PERM_READ_WRITE};
@@ -95,7 +95,7 @@ impl Migration<'_> {
                         .await
                         .map_err(MoveError::in_pause)?;
                 }
-                ordered.run_until(Step::Done).await
+                ordered.run_until(HandoverStep::Done).await
             }
             _ => Ok(()),
         }
@@ -161,7 +161,7 @@ impl Migration<'_> {
     /// # Errors
     ///
     /// Fails if a request fails, or if a step would lose or reorder messages.
-    pub async fn run(&self, preview: &Preview) -> Result<Verdict, MoveError> {
+    pub async fn run(&self, preview: &Preview) -> Result<DrainReport, MoveError> {
         let Migration {
             context,
             from,
@@ -183,14 +183,14 @@ impl Migration<'_> {
         context.step(format!("{into} takes sends."));
         if let Some(ordered) = &ordered {
             if !awaited.is_empty() {
-                ordered.run_until(Step::Close).await?;
+                ordered.run_until(HandoverStep::Close).await?;
                 self.check_lag().await?;
                 // Topics and producers may have appeared during the waits.
                 Box::pin(spread.run(&[], &standstill)).await?;
                 ordered.check().await?;
                 self.check_send_backs().await?;
             }
-            ordered.run_until(Step::Done).await?;
+            ordered.run_until(HandoverStep::Done).await?;
         } else if !preview.has_begun {
             let wipe = Request::new(code::WIPE_WRITE_PERM_OF_BROKER).with("brokerName", from);
             for server in context.all_name_servers().await? {
@@ -262,7 +262,7 @@ impl Migration<'_> {
             ordered.check_lag().await?;
             ordered.check().await?;
         }
-        ordered.run_until(Step::Done).await?;
+        ordered.run_until(HandoverStep::Done).await?;
         // A pause can last for hours, in which groups start. A wait would only prolong it: the
         // consumers had the old queues when it began, in either direction.
         Box::pin(self.spread_back(topics, &[]))

@@ -46,4 +46,4 @@ pub use self::groups::{Addition, drain, resume};
 pub use self::hold::{PLACEHOLDER_ID, hold};
 pub use self::migrate::Migration;
 pub use self::spread::Preview;
-pub use self::watch::{Verdict, observe_once, watch};
+pub use self::watch::{DrainReport, observe_once, watch};

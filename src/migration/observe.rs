@@ -16,7 +16,7 @@ use crate::protocol::names::{TIMER_TOPIC, TOOLS_GROUP};
 const GET_ALL_DELAY_OFFSET: i32 = 45;
 
 /// The pending messages of a broker group.
-pub(super) struct Pending {
+pub(super) struct PendingBacklog {
     pub rows: Vec<Backlog>,
     /// See [`Observation::activity`].
     pub activity: Vec<i64>,
@@ -27,9 +27,9 @@ pub(super) async fn pending(
     broker: &Broker,
     decisions: &Decisions,
     timers: &mut TimerScan,
-) -> Result<Pending, MoveError> {
+) -> Result<PendingBacklog, MoveError> {
     if broker.is_quorumlog() {
-        return Ok(Pending {
+        return Ok(PendingBacklog {
             rows: pending::of_quorumlog(&broker.runtime().await?),
             activity: Vec::new(),
         });
@@ -68,7 +68,7 @@ pub(super) async fn pending(
             count => count?,
         };
     }
-    Ok(Pending {
+    Ok(PendingBacklog {
         rows: observation.backlog(),
         activity: observation.activity(decisions),
     })

@@ -13,7 +13,9 @@ use super::consumers::{Connection, Connections};
 use super::context::{Context, Event};
 use super::error::MoveError;
 use super::evidence::Consumption;
-use super::handover::{Handover, HandoverError, Pause, QuietPeriod, Reading, Step, first_step};
+use super::handover::{
+    Handover, HandoverError, HandoverStep, Pause, QuietPeriod, Reading, first_step,
+};
 use super::keys::QUIET_TIME;
 use super::pin::Pin;
 use super::survey::Survey;
@@ -50,7 +52,7 @@ struct Round {
 /// The next action for one topic.
 struct Decision<'a> {
     topic: &'a str,
-    step: Step,
+    step: HandoverStep,
     pin: Pin,
 }
 
@@ -154,7 +156,7 @@ impl OrderedMove<'_> {
     }
 
     /// Takes steps until the next step is `goal`, or until none is left.
-    pub async fn run_until(&self, goal: Step) -> Result<(), MoveError> {
+    pub async fn run_until(&self, goal: HandoverStep) -> Result<(), MoveError> {
         let unpinned = Box::pin(self.take_steps(goal))
             .await
             .map_err(MoveError::in_pause)?;
@@ -189,7 +191,7 @@ impl OrderedMove<'_> {
     }
 
     /// Returns the topics whose fixed list was missing during the pause.
-    async fn take_steps(&self, goal: Step) -> Result<BTreeSet<String>, MoveError> {
+    async fn take_steps(&self, goal: HandoverStep) -> Result<BTreeSet<String>, MoveError> {
         let started = Instant::now();
         let mut succeeded = started;
         let mut quiet = BTreeMap::new();
@@ -208,7 +210,7 @@ impl OrderedMove<'_> {
                             .map(|decision| decision.step)
                             .collect::<Vec<_>>(),
                     );
-                    if [goal, Step::Done].contains(&step) {
+                    if [goal, HandoverStep::Done].contains(&step) {
                         return Ok(unpinned);
                     }
                     decisions.retain(|decision| decision.step == step);
@@ -311,7 +313,7 @@ impl OrderedMove<'_> {
         let topics: Vec<_> = due.iter().map(|decision| decision.topic).collect();
         let names = topics.join(", ");
         Ok(match due[0].step {
-            Step::Pin => {
+            HandoverStep::Pin => {
                 let pins: Vec<_> = due
                     .iter()
                     .map(|decision| (decision.topic, decision.pin.clone()))
@@ -322,36 +324,36 @@ impl OrderedMove<'_> {
                 });
                 lines.collect::<Vec<_>>().join("\n")
             }
-            Step::Mark => {
+            HandoverStep::Mark => {
                 for topic in topics {
                     survey.mark(topic).await?;
                 }
                 format!("{from} has order=true for {names}.")
             }
-            Step::AwaitRoutes => {
+            HandoverStep::AwaitRoutes => {
                 format!("Waiting until {into} has registered {names} with every name server.")
             }
-            Step::Close if self.is_undo => {
+            HandoverStep::Close if self.is_undo => {
                 for topic in topics {
                     survey.set_new_open(topic, false).await?;
                 }
                 format!("The pause begins: {into} rejects sends of {names}.")
             }
-            Step::Close => {
+            HandoverStep::Close => {
                 survey.close_old().await?;
                 format!("The pause begins: {from} rejects sends of {names}.")
             }
-            Step::AwaitConsumers => {
+            HandoverStep::AwaitConsumers => {
                 let lines: String = round.lag.iter().map(lag_line).collect();
                 format!("Waiting for the last messages of {names}.{lines}")
             }
-            Step::Open => {
+            HandoverStep::Open => {
                 for topic in topics {
                     survey.set_new_open(topic, true).await?;
                 }
                 format!("The pause ends: {into} accepts sends of {names}.")
             }
-            Step::Done => String::new(),
+            HandoverStep::Done => String::new(),
         })
     }
 

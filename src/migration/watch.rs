@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The last observation of a broker group.
 #[derive(Debug, Default)]
-pub struct Verdict {
+pub struct DrainReport {
     /// The reasons to keep the group running. After [`watch`], it is safe to stop without any.
     pub backlog: Vec<Backlog>,
     /// Whether `brokerPermission` allows sends.
@@ -49,7 +49,7 @@ pub struct Verdict {
 /// # Errors
 ///
 /// Fails if a group with one of its topics does not respond.
-pub async fn observe_once(context: &Context, name: &str) -> Result<Verdict, MoveError> {
+pub async fn observe_once(context: &Context, name: &str) -> Result<DrainReport, MoveError> {
     Watch::new(context, name).observe().await
 }
 
@@ -58,7 +58,7 @@ pub async fn observe_once(context: &Context, name: &str) -> Result<Verdict, Move
 /// # Errors
 ///
 /// Fails if the state is unknown after the timeout.
-pub async fn watch(context: &Context, name: &str) -> Result<Verdict, MoveError> {
+pub async fn watch(context: &Context, name: &str) -> Result<DrainReport, MoveError> {
     context.group(name).await?;
     context.check_abandoned(&[name.to_string()]).await?;
     Watch::new(context, name).run(None).await
@@ -87,7 +87,10 @@ impl<'a> Watch<'a> {
     }
 
     /// Implements [`watch`]. The replicas stay closed for the topics of `ordered`.
-    pub async fn run(mut self, ordered: Option<&OrderedMove<'_>>) -> Result<Verdict, MoveError> {
+    pub async fn run(
+        mut self,
+        ordered: Option<&OrderedMove<'_>>,
+    ) -> Result<DrainReport, MoveError> {
         let timing = self.context.timing;
         let started = Instant::now();
         let mut quiet: Option<(Instant, _)> = None;
@@ -136,7 +139,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    async fn observe(&mut self) -> Result<Verdict, MoveError> {
+    async fn observe(&mut self) -> Result<DrainReport, MoveError> {
         let context = self.context;
         let decisions = &context.decisions;
         let source = context.leader(self.name).await?;
@@ -181,7 +184,7 @@ impl<'a> Watch<'a> {
                 rows.extend(self.doubts(&census, destination, &routes).await?);
             }
         }
-        Ok(Verdict {
+        Ok(DrainReport {
             backlog: decisions.undecided(rows),
             is_writable: source.is_writable(),
             last_message_ms: progress.last_message_ms,

@@ -22,7 +22,7 @@ use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::protocol::codes::request::CONTROLLER_GET_METADATA_INFO;
 use crate::protocol::frame::{Frame, Reply};
-use crate::server::remoting::{Arrival, Origin, dispatch};
+use crate::server::remoting::{Arrival, FrameOrigin, dispatch};
 use crate::server::witness::describe_controller;
 
 /// The maximum size of the request in bytes. It has no fields, and arrives in one packet.
@@ -60,7 +60,7 @@ impl ControllerPort {
         }
         let router = self.router.get().and_then(Weak::upgrade)?;
         let unknown = IpAddr::from(Ipv4Addr::UNSPECIFIED);
-        let origin = Origin {
+        let origin = FrameOrigin {
             principal: Principal::Anonymous(unknown),
             is_peer: false,
             address: (unknown, 0).into(),

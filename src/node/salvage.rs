@@ -14,7 +14,7 @@ use super::recover::{RecoverError, check_role, check_unregistered, forget_old_gr
 use crate::config::{BrokerRole, Config, MembershipConfig};
 use crate::import::target::{Sink, Target, new_group};
 use crate::import::{ImportError, Progress};
-use crate::store::salvage::{Plan, Report, SalvageError, Step};
+use crate::store::salvage::{Plan, Report, RewriteStep, SalvageError};
 use crate::store::space::{BYTES_PER_MESSAGE, Demand};
 
 /// A salvage that has been checked but not executed. It holds the locks of its sources.
@@ -106,10 +106,10 @@ impl Salvage {
         self.plan
             .write(&record, &mut reading(progress), &mut |step| {
                 let written = match step {
-                    Step::Time(time_ms) => target.advance(time_ms),
-                    Step::Segment => target.begin_segment(),
-                    Step::Command(command) => target.command(command.clone()),
-                    Step::Message(record, offset) => target.message(record, Some(offset)),
+                    RewriteStep::Time(time_ms) => target.advance(time_ms),
+                    RewriteStep::Segment => target.begin_segment(),
+                    RewriteStep::Command(command) => target.command(command.clone()),
+                    RewriteStep::Message(record, offset) => target.message(record, Some(offset)),
                 };
                 written.map_err(unwritten)
             })?;

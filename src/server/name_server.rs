@@ -14,7 +14,7 @@ use super::gateway::Gateway;
 use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::read;
-use super::remoting::{Arrival, Encoder, Origin};
+use super::remoting::{Arrival, Encoder, FrameOrigin};
 use crate::api::{Listener, Login, Outcome, RequestKind};
 use crate::broker::naming::{NameServer, Standalone, common_endpoints, expire_brokers};
 use crate::cluster::endpoint::authorizer::Authorizer;
@@ -68,7 +68,7 @@ impl Service {
         }
     }
 
-    fn answer(&self, origin: Origin, frame: Frame, arrival: Arrival) -> Reply {
+    fn answer(&self, origin: FrameOrigin, frame: Frame, arrival: Arrival) -> Reply {
         let audited = match origin.audience(&self.endpoints, &frame) {
             Ok(Audience::Admin(_)) => Some(AdminRequest::of(origin.address, &frame, None)),
             Ok(_) => None,

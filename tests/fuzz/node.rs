@@ -11,7 +11,7 @@ use quorumlog::api::{Listener, Principal};
 use quorumlog::config::Config;
 use quorumlog::node::{self, RunningNode, StartOptions};
 use quorumlog::protocol::frame::{Frame, Reply};
-use quorumlog::server::remoting::{Arrival, Origin, dispatch};
+use quorumlog::server::remoting::{Arrival, FrameOrigin, dispatch};
 use quorumlog_chaos::wire::{self, HeaderKind, Subject};
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::{Clock, Env, Net, PeerListener, PeerStream, WriterMode};
@@ -153,7 +153,7 @@ impl Node {
         listener: Listener,
         request: wire::Frame,
     ) -> Option<wire::Frame> {
-        let origin = Origin {
+        let origin = FrameOrigin {
             principal: Principal::Admin,
             is_peer: true,
             address: ([127, 0, 0, 1], 1).into(),

@@ -47,7 +47,7 @@ struct Situation {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum VoterStep {
     Done,
     LeaveJoint,
     AddLearner,
@@ -62,7 +62,7 @@ enum Step {
 
 /// Returns the next step towards making `node` a voter if `votes` is set, or removing it from the
 /// group otherwise.
-fn next_step(now: &Situation, node: NodeId, votes: bool) -> Step {
+fn next_step(now: &Situation, node: NodeId, votes: bool) -> VoterStep {
     let is_member = now.members.contains(&node);
     let is_voter = now.voters.contains(&node);
     let after = &now.voters ^ &BTreeSet::from([node]);
@@ -71,20 +71,20 @@ fn next_step(now: &Situation, node: NodeId, votes: bool) -> Step {
     let lagging = Vec::from_iter(&data - &now.fit);
     let removes_copy = !votes && !now.witnesses.contains(&node);
     match (votes, is_member, is_voter) {
-        _ if now.is_joint => Step::LeaveJoint,
-        (true, _, true) | (false, false, _) => Step::Done,
-        (false, true, false) => Step::RemoveLearner,
-        _ if after.len() < VOTERS_MIN => Step::TooFew,
-        _ if removes_copy && data.len() < DATA_VOTERS_MIN => Step::TooFewCopies,
+        _ if now.is_joint => VoterStep::LeaveJoint,
+        (true, _, true) | (false, false, _) => VoterStep::Done,
+        (false, true, false) => VoterStep::RemoveLearner,
+        _ if after.len() < VOTERS_MIN => VoterStep::TooFew,
+        _ if removes_copy && data.len() < DATA_VOTERS_MIN => VoterStep::TooFewCopies,
         _ if removes_copy && data.len() - lagging.len() < DATA_VOTERS_MIN => {
-            Step::WaitFor(lagging[0])
+            VoterStep::WaitFor(lagging[0])
         }
-        (true, false, _) => Step::AddLearner,
-        (true, ..) if unfit.contains(&node) => Step::WaitFor(node),
-        _ if 2 * unfit.len() >= after.len() => Step::WaitFor(unfit[0]),
-        (true, ..) => Step::Promote,
-        (false, ..) if node == now.leader => Step::HandOver,
-        (false, ..) => Step::RemoveVoter,
+        (true, false, _) => VoterStep::AddLearner,
+        (true, ..) if unfit.contains(&node) => VoterStep::WaitFor(node),
+        _ if 2 * unfit.len() >= after.len() => VoterStep::WaitFor(unfit[0]),
+        (true, ..) => VoterStep::Promote,
+        (false, ..) if node == now.leader => VoterStep::HandOver,
+        (false, ..) => VoterStep::RemoveVoter,
     }
 }
 
@@ -119,30 +119,30 @@ impl Group {
             ..Peer::default()
         };
         let change = match next_step(&now, node, votes) {
-            Step::Done => return Ok(Vec::from_iter(now.voters)),
-            Step::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
-            Step::AddLearner => ChangeMembers::AddNodes(BTreeMap::from([(node, peer)])),
-            Step::Promote => ChangeMembers::AddVoterIds(one),
-            Step::RemoveVoter => ChangeMembers::RemoveVoters(one),
-            Step::RemoveLearner => ChangeMembers::RemoveNodes(one),
-            Step::HandOver => {
+            VoterStep::Done => return Ok(Vec::from_iter(now.voters)),
+            VoterStep::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
+            VoterStep::AddLearner => ChangeMembers::AddNodes(BTreeMap::from([(node, peer)])),
+            VoterStep::Promote => ChangeMembers::AddVoterIds(one),
+            VoterStep::RemoveVoter => ChangeMembers::RemoveVoters(one),
+            VoterStep::RemoveLearner => ChangeMembers::RemoveNodes(one),
+            VoterStep::HandOver => {
                 self.transfer().await;
                 return Err(not_yet(format!("{name} is transferring leadership")));
             }
-            Step::WaitFor(other) => {
+            VoterStep::WaitFor(other) => {
                 return Err(not_yet(format!(
                     "waiting for {}: it must be running with the leader's dLegerPeers and have \
                      caught up",
                     NodeName(other)
                 )));
             }
-            Step::TooFewCopies => {
+            VoterStep::TooFewCopies => {
                 return Err(VoterError::Refused(format!(
                     "the group would have fewer than {DATA_VOTERS_MIN} data voters, and a witness \
                      keeps no old messages: add a data node before you remove one"
                 )));
             }
-            Step::TooFew => {
+            VoterStep::TooFew => {
                 return Err(VoterError::Refused(format!(
                     "the group would have fewer than {VOTERS_MIN} voters: add one before you \
                      remove one"
@@ -212,23 +212,23 @@ mod tests {
         };
         // The nodes 8 and 9 are witnesses.
         for (voters, members, fit, node, votes, step) in [
-            ("123", "123", "123", 4, true, Step::AddLearner),
-            ("123", "1234", "123", 4, true, Step::WaitFor(4)),
-            ("123", "1234", "14", 4, true, Step::WaitFor(2)),
-            ("123", "1234", "124", 4, true, Step::Promote),
-            ("1234", "1234", "1", 4, true, Step::Done),
-            ("1", "1", "12", 2, true, Step::TooFew),
-            ("1234", "1234", "124", 3, false, Step::RemoveVoter),
-            ("1234", "1234", "1234", 1, false, Step::HandOver),
-            ("12345", "12345", "123", 3, false, Step::WaitFor(4)),
-            ("123", "123", "123", 3, false, Step::TooFew),
-            ("123", "1234", "123", 4, false, Step::RemoveLearner),
-            ("123", "123", "123", 4, false, Step::Done),
-            ("1239", "1239", "129", 3, false, Step::RemoveVoter),
-            ("1239", "1239", "139", 3, false, Step::WaitFor(2)),
-            ("129", "1289", "128", 8, true, Step::Promote),
-            ("1289", "1289", "128", 9, false, Step::RemoveVoter),
-            ("1289", "1289", "1289", 2, false, Step::TooFewCopies),
+            ("123", "123", "123", 4, true, VoterStep::AddLearner),
+            ("123", "1234", "123", 4, true, VoterStep::WaitFor(4)),
+            ("123", "1234", "14", 4, true, VoterStep::WaitFor(2)),
+            ("123", "1234", "124", 4, true, VoterStep::Promote),
+            ("1234", "1234", "1", 4, true, VoterStep::Done),
+            ("1", "1", "12", 2, true, VoterStep::TooFew),
+            ("1234", "1234", "124", 3, false, VoterStep::RemoveVoter),
+            ("1234", "1234", "1234", 1, false, VoterStep::HandOver),
+            ("12345", "12345", "123", 3, false, VoterStep::WaitFor(4)),
+            ("123", "123", "123", 3, false, VoterStep::TooFew),
+            ("123", "1234", "123", 4, false, VoterStep::RemoveLearner),
+            ("123", "123", "123", 4, false, VoterStep::Done),
+            ("1239", "1239", "129", 3, false, VoterStep::RemoveVoter),
+            ("1239", "1239", "139", 3, false, VoterStep::WaitFor(2)),
+            ("129", "1289", "128", 8, true, VoterStep::Promote),
+            ("1289", "1289", "128", 9, false, VoterStep::RemoveVoter),
+            ("1289", "1289", "1289", 2, false, VoterStep::TooFewCopies),
         ] {
             let mut now = Situation {
                 leader: 1,
@@ -241,7 +241,7 @@ mod tests {
             };
             assert_eq!(next_step(&now, node, votes), step, "{voters} {fit}");
             now.is_joint = true;
-            assert_eq!(next_step(&now, node, votes), Step::LeaveJoint);
+            assert_eq!(next_step(&now, node, votes), VoterStep::LeaveJoint);
         }
     }
 }

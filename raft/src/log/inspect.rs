@@ -14,7 +14,7 @@ use super::format::header::{self, HEADER_BYTES, Header, HeaderError, Mark};
 use super::format::identity::{self, Identity};
 use super::format::names::{LOG, NODE_ID, PURGED, VOTE};
 use super::format::purged::{Purged, PurgedFile};
-use super::format::scan::{Scanner, Step};
+use super::format::scan::{ScanStep, Scanner};
 use super::format::segment;
 use super::format::table::Table;
 use super::format::vote::{Vote, VoteFile};
@@ -295,12 +295,12 @@ fn walk(files: &dyn Files, found: &Opened, next: Next, report: &mut Report, visi
     let mut table = Table::empty(header);
     let bad = loop {
         match scanner.step() {
-            Ok(Step::Entry(record)) => {
+            Ok(ScanStep::Entry(record)) => {
                 table.push(&record);
                 visit(&inspected(found, &record));
             }
-            Ok(Step::End) => break None,
-            Ok(Step::Bad(error)) => break Some(error),
+            Ok(ScanStep::End) => break None,
+            Ok(ScanStep::Bad(error)) => break Some(error),
             Err(error) => {
                 let offset = HEADER_BYTES + (table.end - header.first);
                 fail(offset, Some(table.next_index()), error.to_string());

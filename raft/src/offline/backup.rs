@@ -35,7 +35,7 @@ use crate::log::format::names::{
     DAMAGED, LOCK, LOG, NODE_ID, PURGED, RESYNC_MARKER, UNRECOVERED, VOTE,
 };
 use crate::log::format::purged::{Purged, PurgedFile};
-use crate::log::format::scan::{Scanner, Step};
+use crate::log::format::scan::{ScanStep, Scanner};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, segment, snapshot};
 use crate::log::{AddressList, OpenError, beginning};
@@ -405,7 +405,7 @@ fn valid_end(
     let (limit, expected) = (first + header.capacity, beginning(&header));
     let mut scanner = Scanner::new(file.clone(), header.group, first, limit, expected);
     let mut last = header.prev;
-    while let Step::Entry(entry) = scanner.step()? {
+    while let ScanStep::Entry(entry) = scanner.step()? {
         last = Some(entry.id);
     }
     Ok((scanner.position(), last))

@@ -18,7 +18,7 @@ use crate::history;
 use crate::log::format::codec::{Kind, decode_members};
 use crate::log::format::header::{self, Header};
 use crate::log::format::names::{LOCK, VOTE};
-use crate::log::format::scan::{Scanner, Step};
+use crate::log::format::scan::{ScanStep, Scanner};
 use crate::log::inspect::SegmentReport;
 use crate::log::{Log, NewEntry, OpenError, Vote, beginning, supersedes};
 use crate::peer::Link;
@@ -190,13 +190,13 @@ impl Tail {
         let mut entries = Vec::new();
         loop {
             match scanner.step()? {
-                Step::Entry(record) => entries.push(NewEntry {
+                ScanStep::Entry(record) => entries.push(NewEntry {
                     kind: record.kind,
                     id: record.id,
                     payload: record.payload,
                 }),
-                Step::End => return Ok(entries),
-                Step::Bad(_) => return Err(damaged()),
+                ScanStep::End => return Ok(entries),
+                ScanStep::Bad(_) => return Err(damaged()),
             }
         }
     }

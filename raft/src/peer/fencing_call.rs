@@ -41,21 +41,21 @@ pub enum OldMember {
 
 /// The origin of the called node's log, compared with the origin of the caller's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Origin {
+enum OriginMatch {
     Same,
     Other,
     /// One of the logs has never had a leader.
     Unknown,
 }
 
-impl Origin {
-    fn compare(ours: &Summary, theirs: &Summary) -> Origin {
+impl OriginMatch {
+    fn compare(ours: &Summary, theirs: &Summary) -> OriginMatch {
         if ours.has_same_origin(theirs) {
-            Origin::Same
+            OriginMatch::Same
         } else if ours.terms.origin.is_some() && theirs.terms.origin.is_some() {
-            Origin::Other
+            OriginMatch::Other
         } else {
-            Origin::Unknown
+            OriginMatch::Unknown
         }
     }
 }
@@ -72,13 +72,13 @@ fn configured_name(group: &str) -> &str {
 }
 
 /// Classifies a node of the group `theirs` for a caller of the group `ours`.
-fn classify(ours: &str, theirs: &str, origin: Origin) -> OldMember {
+fn classify(ours: &str, theirs: &str, origin: OriginMatch) -> OldMember {
     let has_same_name = configured_name(ours) == configured_name(theirs);
     match origin {
         _ if is_rehearsal(ours) || is_rehearsal(theirs) => OldMember::Harmless,
-        Origin::Same if supersedes(ours, theirs) => OldMember::Earlier(theirs.to_string()),
-        Origin::Same if supersedes(theirs, ours) => OldMember::Later(theirs.to_string()),
-        Origin::Other if has_same_name => OldMember::OtherLog(theirs.to_string()),
+        OriginMatch::Same if supersedes(ours, theirs) => OldMember::Earlier(theirs.to_string()),
+        OriginMatch::Same if supersedes(theirs, ours) => OldMember::Later(theirs.to_string()),
+        OriginMatch::Other if has_same_name => OldMember::OtherLog(theirs.to_string()),
         _ => OldMember::Harmless,
     }
 }
@@ -95,7 +95,7 @@ pub(crate) async fn fencing_call(net: &dyn Net, us: &Identity, address: &str) ->
         from: FENCING_CALLER,
         ..us.hello(answer.node)
     };
-    let origin = Origin::compare(&hello.history, &history);
+    let origin = OriginMatch::compare(&hello.history, &history);
     let found = classify(&hello.group, &answer.group, origin);
     match &found {
         OldMember::Earlier(_) if !sabotage::on(Sabotage::OldSiteContinues) => {
@@ -127,30 +127,35 @@ mod tests {
         let rehearsal = "g.recovered-rehearsal-7";
         let master = "b.1798160000000";
         for (ours, theirs, origin, found) in [
-            (new, "g", Origin::Same, OldMember::Earlier("g".into())),
+            (new, "g", OriginMatch::Same, OldMember::Earlier("g".into())),
             (
                 "g.recovered-3",
                 new,
-                Origin::Same,
+                OriginMatch::Same,
                 OldMember::Later(new.into()),
             ),
-            (new, "g", Origin::Unknown, OldMember::Harmless),
-            (new, "g", Origin::Other, OldMember::OtherLog("g".into())),
-            (new, "h", Origin::Other, OldMember::Harmless),
-            (new, "g.2", Origin::Other, OldMember::Harmless),
-            (new, rehearsal, Origin::Other, OldMember::Harmless),
-            (rehearsal, "g", Origin::Other, OldMember::Harmless),
+            (new, "g", OriginMatch::Unknown, OldMember::Harmless),
+            (
+                new,
+                "g",
+                OriginMatch::Other,
+                OldMember::OtherLog("g".into()),
+            ),
+            (new, "h", OriginMatch::Other, OldMember::Harmless),
+            (new, "g.2", OriginMatch::Other, OldMember::Harmless),
+            (new, rehearsal, OriginMatch::Other, OldMember::Harmless),
+            (rehearsal, "g", OriginMatch::Other, OldMember::Harmless),
             (
                 "b.1798159504511.recovered-5",
                 master,
-                Origin::Other,
+                OriginMatch::Other,
                 OldMember::OtherLog(master.into()),
             ),
-            (new, master, Origin::Other, OldMember::Harmless),
-            (new, "h", Origin::Same, OldMember::Harmless),
-            (new, new, Origin::Same, OldMember::Harmless),
-            (new, rehearsal, Origin::Same, OldMember::Harmless),
-            (rehearsal, "g", Origin::Same, OldMember::Harmless),
+            (new, master, OriginMatch::Other, OldMember::Harmless),
+            (new, "h", OriginMatch::Same, OldMember::Harmless),
+            (new, new, OriginMatch::Same, OldMember::Harmless),
+            (new, rehearsal, OriginMatch::Same, OldMember::Harmless),
+            (rehearsal, "g", OriginMatch::Same, OldMember::Harmless),
         ] {
             let classified = classify(ours, theirs, origin);
             assert_eq!(classified, found, "{ours} calls {theirs}");

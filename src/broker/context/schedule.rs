@@ -15,7 +15,7 @@ use crate::cluster::wait_for_change;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Processes one batch, and returns `true` if more may be due.
-type Step<F, C> = for<'a> fn(&'a Proposing<F>, &'a mut C) -> BoxFuture<'a, Result<bool, Refusal>>;
+type StepFn<F, C> = for<'a> fn(&'a Proposing<F>, &'a mut C) -> BoxFuture<'a, Result<bool, Refusal>>;
 
 /// A repeated step of the feature `F`. `C` is a cache that successive steps share.
 pub(crate) struct Schedule<F, C = ()> {
@@ -25,7 +25,7 @@ pub(crate) struct Schedule<F, C = ()> {
     pub needs: Option<WriteKind>,
     /// The delay after a step that has left nothing due.
     pub interval: Duration,
-    pub step: Step<F, C>,
+    pub step: StepFn<F, C>,
 }
 
 impl<F: Feature, C: Default + Send + 'static> Schedule<F, C> {

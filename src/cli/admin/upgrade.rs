@@ -89,14 +89,14 @@ fn member_row(member: &Member) -> Value {
 
 /// The change of one group's level. Both levels are equal if the group needs no change.
 #[derive(serde::Serialize)]
-struct Step {
+struct LevelChange {
     broker: String,
     previous: u16,
     level: u16,
 }
 
-impl Step {
-    fn of(group: GroupReport) -> Result<Step, CliError> {
+impl LevelChange {
+    fn of(group: GroupReport) -> Result<LevelChange, CliError> {
         let upgrade = Upgrade::of(&group.members);
         let obstacle = format!("nothing was changed at {upgrade}");
         let level = match upgrade.stage {
@@ -105,7 +105,7 @@ impl Step {
             Stage::Mixed(_) => return Err(CliError::new(obstacle)),
             Stage::Unknown(_) => return Err(CliError::unknown(obstacle)),
         };
-        Ok(Step {
+        Ok(LevelChange {
             broker: group.group,
             previous: upgrade.level,
             level,
@@ -141,7 +141,7 @@ impl Step {
 
 /// Changes no group unless all selected groups are ready.
 fn finalize(cluster: &Cluster, confirm: Confirm, timeout: Duration) -> Result<(), CliError> {
-    let mut steps = cluster.ask(|broker| Step::of(nodes(broker).report()?))?;
+    let mut steps = cluster.ask(|broker| LevelChange::of(nodes(broker).report()?))?;
     cluster.require_all()?;
     let raising = steps.iter().filter(|(_, step)| step.raises());
     let changes: Vec<_> = raising.map(|(_, step)| step.describe()).collect();
@@ -165,7 +165,7 @@ fn finalize(cluster: &Cluster, confirm: Confirm, timeout: Duration) -> Result<()
     cluster.print(&steps_json(&steps), &lines.collect::<String>())
 }
 
-fn steps_json(steps: &[(&Broker, Step)]) -> Value {
+fn steps_json(steps: &[(&Broker, LevelChange)]) -> Value {
     let groups: Vec<_> = steps.iter().map(|(_, step)| step).collect();
     json!({"groups": groups})
 }

@@ -10,7 +10,7 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use crate::api::{self, reasons};
 use crate::cluster::endpoint::authorizer::Knowledge;
 
-/// The inputs of a [`Verdict`].
+/// The inputs of a [`ServingVerdict`].
 #[derive(Clone, Copy, Debug)]
 pub(in crate::cluster) struct Facts {
     pub progress: Progress,
@@ -70,7 +70,7 @@ impl Reason {
 
 /// The kinds of request that a node can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct ServingVerdict {
     /// Whether clients should send their writes to this node. A node still forwards the writes
     /// that it receives despite an error.
     pub writes: Result<(), Reason>,
@@ -107,7 +107,7 @@ pub(crate) enum Freshness {
     NotServing,
 }
 
-impl Verdict {
+impl ServingVerdict {
     /// Returns the freshness of a node that cannot read under a lease because of `refusal`.
     pub fn freshness(&self, refusal: &LogRefusal, has_read_index: bool) -> Freshness {
         match refusal {
@@ -140,9 +140,9 @@ enum Usable {
 }
 
 impl Facts {
-    pub fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> ServingVerdict {
         let reads_locally = self.local_reads().is_ok();
-        Verdict {
+        ServingVerdict {
             writes: self.writes(),
             logins: self.logins(),
             local_reads: self.local_reads(),

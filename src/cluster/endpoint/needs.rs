@@ -16,15 +16,15 @@ use crate::protocol::body::{LockBatch, TopicSettings, from_json};
 use crate::protocol::names;
 
 /// Checks that a user has the rights for a request.
-pub(crate) type Rule = fn(&Request, &Grant<'_>) -> Verdict;
-type Verdict = Result<(), Denied>;
+pub(crate) type Rule = fn(&Request, &Grant<'_>) -> AccessResult;
+type AccessResult = Result<(), Denied>;
 
 /// The actions that permit reading the messages and the offsets of a topic.
 pub(crate) const READ: Actions = Actions::SUB.or(Actions::GET);
 const USE: Actions = READ.or(Actions::PUB);
 const COMMIT: Actions = Actions::SUB.or(Actions::UPDATE);
 
-fn both(grant: &Grant<'_>, group: &str, topic: &str, actions: Actions) -> Verdict {
+fn both(grant: &Grant<'_>, group: &str, topic: &str, actions: Actions) -> AccessResult {
     grant.group(group, actions)?;
     grant.topic(topic, actions)
 }
@@ -34,7 +34,7 @@ fn field<'a>(request: &'a Request, name: &str) -> &'a str {
 }
 
 /// The rule of all requests of producers and consumers.
-pub(crate) fn client(request: &Request, grant: &Grant<'_>) -> Verdict {
+pub(crate) fn client(request: &Request, grant: &Grant<'_>) -> AccessResult {
     let consumes = |group, topic| both(grant, group, topic, Actions::SUB);
     let pops = |source: &PopSource| both(grant, &source.group, &source.topic, Actions::SUB);
     match &request.body {
@@ -94,7 +94,7 @@ pub(crate) fn client(request: &Request, grant: &Grant<'_>) -> Verdict {
     }
 }
 
-fn route(request: &RouteRequest, grant: &Grant<'_>) -> Verdict {
+fn route(request: &RouteRequest, grant: &Grant<'_>) -> AccessResult {
     match request.topic.as_deref().unwrap_or_default() {
         // A producer needs the template's route to create its topic.
         names::AUTO_CREATE_TOPIC => grant.some_topic(USE),
@@ -104,7 +104,7 @@ fn route(request: &RouteRequest, grant: &Grant<'_>) -> Verdict {
     }
 }
 
-fn locks(batch: &LockBatch, grant: &Grant<'_>) -> Verdict {
+fn locks(batch: &LockBatch, grant: &Grant<'_>) -> AccessResult {
     grant.group(&batch.consumer_group, Actions::SUB)?;
     batch
         .queues
@@ -113,14 +113,14 @@ fn locks(batch: &LockBatch, grant: &Grant<'_>) -> Verdict {
 }
 
 /// The addresses of the brokers, which every user needs to send any other request.
-pub(crate) fn login(_: &Request, _: &Grant<'_>) -> Verdict {
+pub(crate) fn login(_: &Request, _: &Grant<'_>) -> AccessResult {
     Ok(())
 }
 
 /// Defines rules of admin requests from their checks.
 macro_rules! rules {
     ($request:ident, $grant:ident; $($name:ident => $check:expr;)*) => {
-        $(pub(crate) fn $name($request: &Request, $grant: &Grant<'_>) -> Verdict {
+        $(pub(crate) fn $name($request: &Request, $grant: &Grant<'_>) -> AccessResult {
             let _may_be_unused = $request;
             $check
         })*
@@ -152,7 +152,7 @@ rules! {
 }
 
 /// The dead letters of one group, or their numbers in all groups.
-pub(crate) fn list_dead_letters(request: &Request, grant: &Grant<'_>) -> Verdict {
+pub(crate) fn list_dead_letters(request: &Request, grant: &Grant<'_>) -> AccessResult {
     match request.frame().header.ext.text("group") {
         Some(_) => dead_letters(request, grant, Actions::GET, READ),
         None => list_topics_and_groups(request, grant),
@@ -160,14 +160,19 @@ pub(crate) fn list_dead_letters(request: &Request, grant: &Grant<'_>) -> Verdict
 }
 
 /// A dead-letter topic is an ordinary topic, which the right on its group does not cover.
-fn dead_letters(request: &Request, grant: &Grant<'_>, group: Actions, topic: Actions) -> Verdict {
+fn dead_letters(
+    request: &Request,
+    grant: &Grant<'_>,
+    group: Actions,
+    topic: Actions,
+) -> AccessResult {
     let name = field(request, "group");
     grant.group(name, group)?;
     grant.topic(&names::dlq_topic(name), topic)
 }
 
 /// The lag of a group, in the listed topics or in all topics that it consumes.
-pub(crate) fn get_lag(request: &Request, grant: &Grant<'_>) -> Verdict {
+pub(crate) fn get_lag(request: &Request, grant: &Grant<'_>) -> AccessResult {
     get_consumers(request, grant)?;
     let lists = [field(request, "topicList"), field(request, "topic")];
     let lists = lists.into_iter().filter(|list| !list.trim().is_empty());
@@ -178,7 +183,7 @@ pub(crate) fn get_lag(request: &Request, grant: &Grant<'_>) -> Verdict {
 }
 
 /// The index of a queue, optionally with a group's subscription.
-pub(crate) fn get_queue_index(request: &Request, grant: &Grant<'_>) -> Verdict {
+pub(crate) fn get_queue_index(request: &Request, grant: &Grant<'_>) -> AccessResult {
     get_topic(request, grant)?;
     let group = request.frame().header.ext.text("consumerGroup");
     group.map_or(Ok(()), |group| grant.group(group, Actions::GET))
@@ -198,7 +203,7 @@ fn names(request: &Request) -> Names {
     from_json("a request", &request.frame().body).unwrap_or_default()
 }
 
-pub(crate) fn create_topics(request: &Request, grant: &Grant<'_>) -> Verdict {
+pub(crate) fn create_topics(request: &Request, grant: &Grant<'_>) -> AccessResult {
     let topics = names(request).topic_config_list;
     if topics.is_empty() {
         return grant.all(Kind::Topic, Actions::CREATE);
@@ -208,33 +213,33 @@ pub(crate) fn create_topics(request: &Request, grant: &Grant<'_>) -> Verdict {
         .try_for_each(|topic| grant.topic(&topic.topic_name, Actions::CREATE))
 }
 
-pub(crate) fn delete_topics(request: &Request, grant: &Grant<'_>) -> Verdict {
+pub(crate) fn delete_topics(request: &Request, grant: &Grant<'_>) -> AccessResult {
     let asked: TopicDeletions = from_json("a request", &request.frame().body).unwrap_or_default();
     each_or_all(&asked.topic_list, |name| grant.topic(name, Actions::DELETE))
 }
 
-pub(crate) fn delete_groups(request: &Request, grant: &Grant<'_>) -> Verdict {
+pub(crate) fn delete_groups(request: &Request, grant: &Grant<'_>) -> AccessResult {
     let asked: GroupDeletions = from_json("a request", &request.frame().body).unwrap_or_default();
     each_or_all(&asked.group_name_list, |name| {
         grant.group(name, Actions::DELETE)
     })
 }
 
-fn each_or_all(names: &[String], check: impl Fn(&str) -> Verdict) -> Verdict {
+fn each_or_all(names: &[String], check: impl Fn(&str) -> AccessResult) -> AccessResult {
     match names {
         [] => check(""),
         names => names.iter().try_for_each(|name| check(name)),
     }
 }
 
-pub(crate) fn put_group(request: &Request, grant: &Grant<'_>) -> Verdict {
+pub(crate) fn put_group(request: &Request, grant: &Grant<'_>) -> AccessResult {
     grant.group(
         &names(request).group_name,
         Actions::CREATE.or(Actions::UPDATE),
     )
 }
 
-pub(crate) fn set_request_mode(request: &Request, grant: &Grant<'_>) -> Verdict {
+pub(crate) fn set_request_mode(request: &Request, grant: &Grant<'_>) -> AccessResult {
     let names = names(request);
     grant.group(&names.consumer_group, Actions::UPDATE)?;
     grant.topic(&names.topic, READ.or(Actions::UPDATE))

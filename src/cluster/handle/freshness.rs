@@ -6,7 +6,7 @@ use quorumlog_raft::group::{LAG_MAX, Progress};
 use quorumlog_raft::{NodeId, Role, is_remote};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::consistency::verdict::{Facts, Freshness, Reason, Verdict};
+use crate::cluster::consistency::verdict::{Facts, Freshness, Reason, ServingVerdict};
 use crate::cluster::{Cluster, wait_for_change};
 
 /// The interval at which this node checks whether its state is current.
@@ -22,7 +22,7 @@ const CATCH_UP_BACKOFF: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Returns the kinds of request that this node can serve now. Does no I/O.
-    pub(crate) fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> ServingVerdict {
         let connectivity = self.group.connectivity();
         let is_calling = |leader: NodeId| connectivity.callers().contains(&leader);
         let is_ready = self.group.view().borrow().ready;
@@ -60,7 +60,7 @@ impl Cluster {
         }
     }
 
-    /// Returns [`Verdict::serves_site`]. Other nodes than remote replicas compute no verdict.
+    /// Returns [`ServingVerdict::serves_site`]. Only a remote replica computes a verdict.
     pub(crate) fn serves_site(&self) -> bool {
         is_remote(self.node()) && self.verdict().serves_site
     }

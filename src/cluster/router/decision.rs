@@ -63,11 +63,11 @@ pub(super) struct NodeState {
     pub reads_locally: bool,
     /// Whether this node is a remote replica that serves consumers from its log.
     pub serves_site: bool,
-    /// `Verdict::stale_reads`.
+    /// `ServingVerdict::stale_reads`.
     pub stale_reads: bool,
     /// Whether this node is behind the monotonic read index.
     pub is_behind: bool,
-    /// `Verdict::follower_pulls`.
+    /// `ServingVerdict::follower_pulls`.
     pub follower_pulls: bool,
     /// Whether this node registers with external name servers.
     pub registers: bool,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Router;
 use super::pass::Pass;
 use super::reads::ReplyTo;
-use super::writes::Origin;
+use super::writes::CopyOrigin;
 use crate::api::{Caller, ClientRequest, Outcome, REPLY_WITHIN, Refusal};
 use crate::cluster::endpoint::Handler;
 use crate::cluster::forwarding::validate;
@@ -171,7 +171,7 @@ impl<N: Send + Sync> Router<N> {
                 ..Request::new(write.request, write.caller, arrived)
             };
             let (peer, result) = oneshot::channel();
-            self.start_copy(pass, Arc::new(request), Origin::Peer(peer));
+            self.start_copy(pass, Arc::new(request), CopyOrigin::Peer(peer));
             result
         };
         let Some(pass) = self.passes.lock().get(&from).cloned() else {

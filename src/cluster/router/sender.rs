@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::pass::Pass;
 use super::shape::Shape;
 use super::state::{Router, begin};
-use super::writes::Origin;
+use super::writes::CopyOrigin;
 use crate::api::Refusal;
 use crate::cluster::forwarding::wire::{self, OpenPass};
 use crate::cluster::request::Request;
@@ -153,7 +153,7 @@ impl<N: Send + Sync> Sender<N> {
             let begun = Instant::now();
             if is_local {
                 for request in copies.drain(..) {
-                    router.start_copy(&mut pass, request, Origin::ThisNode(id));
+                    router.start_copy(&mut pass, request, CopyOrigin::ThisNode(id));
                 }
             } else {
                 self.forward(leader, &mut pass, &mut copies);

@@ -46,7 +46,7 @@ const LARGE_TIME_FRACTION: u32 = 4;
 const REPLICAS_GRACE: Duration = Duration::from_millis(50);
 
 /// The node that awaits the result of a copy.
-pub(super) enum Origin {
+pub(super) enum CopyOrigin {
     ThisNode(PassId),
     Peer(oneshot::Sender<CopyResult>),
 }
@@ -57,7 +57,7 @@ struct WriteAttempt<N: 'static> {
     endpoint: &'static Endpoint<N>,
     finish: Finish<N>,
     request: Arc<Request>,
-    origin: Origin,
+    origin: CopyOrigin,
     /// A large write's share of the write queue.
     _permit: Option<Permit>,
     /// Whether all proposed writes had been applied before the handler ran. It is set only for a
@@ -119,7 +119,7 @@ impl<N: Send + Sync> Router<N> {
         self: &Arc<Self>,
         pass: &mut Pass,
         request: Arc<Request>,
-        origin: Origin,
+        origin: CopyOrigin,
     ) {
         let endpoint = self.endpoint_of(&request);
         let (Handler::Write(kind, _, finish) | Handler::ReadThenWrite(kind, _, finish)) =
@@ -384,9 +384,9 @@ impl<N: Send + Sync> WriteAttempt<N> {
         }
         let number = request.write_id().number;
         match self.origin {
-            Origin::ThisNode(pass) => cluster.stream.record(pass, number, result),
+            CopyOrigin::ThisNode(pass) => cluster.stream.record(pass, number, result),
             // A peer that stopped waiting counts the copy as lost.
-            Origin::Peer(peer) => drop(peer.send(result)),
+            CopyOrigin::Peer(peer) => drop(peer.send(result)),
         }
     }
 }

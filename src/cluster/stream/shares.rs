@@ -212,7 +212,7 @@ struct WriteLane<W> {
 }
 
 /// The decision about the first write of a lane.
-pub(super) enum Turn<W> {
+pub(super) enum LaneDecision<W> {
     /// The write has left the lane, and holds these resources.
     Left(Usage),
     Waits(W),
@@ -261,7 +261,7 @@ impl<W> WriteLanes<W> {
     /// Passes the first write of each lane in turn to `decide`, with the holdings of that lane and
     /// of all lanes, until every lane is empty or waits. Stops early and returns true when the
     /// writes have taken the slots or the bytes of one round.
-    pub fn serve(&mut self, mut decide: impl FnMut(W, Usage, Usage) -> Turn<W>) -> bool {
+    pub fn serve(&mut self, mut decide: impl FnMut(W, Usage, Usage) -> LaneDecision<W>) -> bool {
         let before = self.total;
         let mut blocked = Vec::new();
         while self.total.slots - before.slots < ROUND_WRITES
@@ -271,11 +271,11 @@ impl<W> WriteLanes<W> {
             let lane = self.by_client.get_mut(&client).expect("a turn has a lane");
             let write = lane.waiting.pop_front().expect("a turn has a write");
             match decide(write, lane.holds, self.total) {
-                Turn::Waits(write) => {
+                LaneDecision::Waits(write) => {
                     lane.waiting.push_front(write);
                     blocked.push(client);
                 }
-                Turn::Left(takes) => {
+                LaneDecision::Left(takes) => {
                     lane.holds.update(takes, |held, more| held + more);
                     self.total.update(takes, |held, more| held + more);
                     lane.holds.burst_bytes += takes.command_bytes;

@@ -26,20 +26,21 @@ use crate::protocol::names::{
     SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC, TRANSACTION_OP_TOPIC, is_pending_topic,
 };
 
-/// Returns whether [`Pending::observe`] needs the places of the records of an internal topic.
+/// Returns whether [`PendingMessages::observe`] needs the places of the records of an internal
+/// topic.
 pub(super) fn is_tracked(topic: &str) -> bool {
     is_pending_topic(topic) || topic == TRANSACTION_OP_TOPIC || is_revive_topic(topic)
 }
 
 /// The pending messages at the current position of a scan.
 #[derive(Default)]
-pub(super) struct Pending {
+pub(super) struct PendingMessages {
     pub scheduled: Scheduled,
     transactions: Transactions,
     pub pops: Pops,
 }
 
-impl Pending {
+impl PendingMessages {
     /// Processes the next record of the log. `place` is its place in its queue, if it has one.
     ///
     /// # Errors

@@ -54,7 +54,7 @@ pub(in crate::import) struct ConsumeQueue {
 
 /// The relation of a record to its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum SlotMatch {
     /// The next slot names the record.
     InSlot,
     /// The record has no slot yet, and continues the queue.
@@ -67,7 +67,7 @@ enum Verdict {
     SlotMissing,
 }
 
-/// The facts from which a [`Verdict`] follows.
+/// The facts from which a [`SlotMatch`] follows.
 #[derive(Clone, Copy, Debug)]
 struct Evidence {
     /// The position of the record.
@@ -85,14 +85,14 @@ struct Evidence {
     is_first_retained: bool,
 }
 
-fn judge(seen: Evidence) -> Verdict {
+fn judge(seen: Evidence) -> SlotMatch {
     match seen.slot {
-        Some(slot) if slot == seen.position => Verdict::InSlot,
-        Some(slot) if slot < seen.position => Verdict::RecordMissing,
-        None if seen.field.is_eq() && (seen.exists || seen.is_in_tail) => Verdict::Continues,
-        None if seen.field.is_gt() && seen.exists => Verdict::SlotMissing,
-        _ if seen.is_first_retained => Verdict::SlotMissing,
-        _ => Verdict::Unreachable,
+        Some(slot) if slot == seen.position => SlotMatch::InSlot,
+        Some(slot) if slot < seen.position => SlotMatch::RecordMissing,
+        None if seen.field.is_eq() && (seen.exists || seen.is_in_tail) => SlotMatch::Continues,
+        None if seen.field.is_gt() && seen.exists => SlotMatch::SlotMissing,
+        _ if seen.is_first_retained => SlotMatch::SlotMissing,
+        _ => SlotMatch::Unreachable,
     }
 }
 
@@ -224,25 +224,25 @@ impl ConsumeQueue {
             is_in_tail: position >= tail,
             is_first_retained: self.follows_expired && self.offsets.is_empty(),
         }) {
-            Verdict::InSlot => {
+            SlotMatch::InSlot => {
                 self.unmatched.start += 1;
                 self.buffer.pop().map(|slot| slot.tag)
             }
-            Verdict::Continues => None,
-            Verdict::SlotMissing if !self.files.is_empty() => {
+            SlotMatch::Continues => None,
+            SlotMatch::SlotMissing if !self.files.is_empty() => {
                 let what = format!("no slot names the message at log position {position}");
                 return Err(self.damaged(what));
             }
             // Without slots, the records of a deleted topic have passed for the queue's messages.
-            Verdict::Unreachable
+            SlotMatch::Unreachable
                 if field == 0 && self.last_record.is_none() && !self.files.is_empty() =>
             {
                 let what =
                     format!("no slot names the new first message at log position {position}");
                 return Err(self.damaged(what));
             }
-            Verdict::Unreachable | Verdict::SlotMissing => return Ok(None),
-            Verdict::RecordMissing => return Err(self.record_missing(slot)),
+            SlotMatch::Unreachable | SlotMatch::SlotMissing => return Ok(None),
+            SlotMatch::RecordMissing => return Err(self.record_missing(slot)),
         };
         let offset = self.offsets.end;
         (self.offsets.end, self.next_field) = (offset + 1, field.saturating_add(1));
@@ -275,7 +275,7 @@ impl ConsumeQueue {
 mod tests {
     use std::cmp::Ordering::{Equal, Greater, Less};
 
-    use super::Verdict::*;
+    use super::SlotMatch::*;
     use super::*;
 
     #[test]

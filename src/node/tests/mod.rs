@@ -33,7 +33,7 @@ use crate::protocol::header::SentExt;
 use crate::protocol::message::records;
 use crate::server::gateway::Gateway;
 use crate::server::listener::serve;
-use crate::server::remoting::{Arrival, Origin, kind_of};
+use crate::server::remoting::{Arrival, FrameOrigin, kind_of};
 
 /// Timeout for events that must happen.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -138,7 +138,7 @@ impl Server {
 
     /// Decodes a frame as if an admin had sent it to the broker port.
     fn request(&self, frame: Frame) -> Request {
-        let origin = Origin {
+        let origin = FrameOrigin {
             principal: Principal::Admin,
             is_peer: true,
             address: self.node.address().into(),

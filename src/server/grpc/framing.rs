@@ -18,7 +18,7 @@ use tonic::body::Body;
 use tonic::codec::{BufferSettings, EncodeBody};
 use tonic_prost::ProstEncoder;
 
-use crate::limits::{Account, Turn, holding};
+use crate::limits::{Account, LargeFramePermit, holding};
 
 /// The flow control window of a call: the bytes that can arrive while the call is not reading.
 pub(super) const STREAM_WINDOW_BYTES: usize = 256 * 1024;
@@ -135,7 +135,7 @@ pub(super) struct Reader {
     buffer: BytesMut,
     bytes_max: usize,
     charge: Charge,
-    turn: Option<Turn>,
+    turn: Option<LargeFramePermit>,
 }
 
 impl Reader {
@@ -203,7 +203,7 @@ impl Reader {
 /// The resources that a request holds after it has been read.
 pub(super) struct Input {
     pub charge: Charge,
-    pub _turn: Option<Turn>,
+    pub _turn: Option<LargeFramePermit>,
 }
 
 /// Returns a response that consists of `items`. They are produced as the client reads. `held` is

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
-use super::dispatch::Origin;
+use super::dispatch::FrameOrigin;
 use super::{encode, send_back};
 use crate::api::{
     Cause, ClientChannel, ClientResponse, Listener, Outcome, Owner, Principal, RequestKind,
@@ -311,8 +311,8 @@ impl Client {
     }
 
     /// Describes the connection for the requests that arrive on it.
-    pub(crate) fn origin(self: &Arc<Self>, listener: Listener) -> Origin {
-        Origin {
+    pub(crate) fn origin(self: &Arc<Self>, listener: Listener) -> FrameOrigin {
+        FrameOrigin {
             principal: self.principal,
             is_peer: self.is_peer,
             address: self.peer,

@@ -48,7 +48,7 @@ impl Arrival {
 
 /// The connection on which a frame arrived.
 #[derive(Clone)]
-pub struct Origin {
+pub struct FrameOrigin {
     /// The client's identity for access control.
     pub principal: Principal,
     /// See [`Caller::is_peer`].
@@ -61,7 +61,7 @@ pub struct Origin {
     pub channel: Option<Arc<dyn ClientChannel>>,
 }
 
-impl Origin {
+impl FrameOrigin {
     /// Decodes a frame into the request that the router and the handlers work on.
     pub(crate) fn request(
         self,
@@ -153,7 +153,7 @@ pub(in crate::server) fn claim<'a>(
 /// authentication, so that the transport can slow down a client that guesses passwords.
 pub fn dispatch<N: Send + Sync>(
     router: &Arc<Router<N>>,
-    origin: Origin,
+    origin: FrameOrigin,
     frame: Frame,
     arrival: Arrival,
     respond: impl FnOnce(Reply) + Send + Sync + 'static,

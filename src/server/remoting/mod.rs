@@ -15,7 +15,7 @@ pub use self::decode::decode;
 #[cfg(test)]
 pub(crate) use self::decode::kind_of;
 pub(super) use self::dispatch::claim;
-pub use self::dispatch::{Arrival, Origin, dispatch};
+pub use self::dispatch::{Arrival, FrameOrigin, dispatch};
 pub(crate) use self::encode::Encoder;
 #[cfg(test)]
 pub(crate) use self::encode::response_code;

@@ -25,8 +25,8 @@ use super::decode::kind_of;
 use super::dispatch::Arrival;
 use crate::api::{ClientChannel, RequestKind};
 use crate::limits::{
-    Admission, ClaimedIdentity, LogRateLimit, LoginAttempt, Pacer, Priority, SEND_WAIT_MAX,
-    SendOrigin, Turn,
+    Admission, ClaimedIdentity, LargeFramePermit, LogRateLimit, LoginAttempt, Pacer, Priority,
+    SEND_WAIT_MAX, SendOrigin,
 };
 use crate::protocol::codes::request::SEND_BATCH_MESSAGE;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
@@ -121,7 +121,7 @@ struct Input<R> {
     /// Whether the incomplete frame has waited for its turn.
     has_waited: bool,
     /// The turn of the incomplete frame, and its end.
-    turn: Option<(Turn, Instant)>,
+    turn: Option<(LargeFramePermit, Instant)>,
 }
 
 impl<R: AsyncRead + Unpin> Input<R> {
@@ -242,7 +242,7 @@ fn read_limit(announced: usize, received: usize) -> usize {
 }
 
 /// Drops the turn at its end. Never returns.
-async fn expire(turn: &mut Option<(Turn, Instant)>) -> std::convert::Infallible {
+async fn expire(turn: &mut Option<(LargeFramePermit, Instant)>) -> std::convert::Infallible {
     if let Some((_, end)) = turn {
         sleep_until(*end).await;
         *turn = None;

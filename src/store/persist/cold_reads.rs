@@ -98,7 +98,7 @@ impl Queue {
 }
 
 /// The right to have one read in flight.
-struct Turn<'a> {
+struct ColdReadPermit<'a> {
     reads: &'a ColdReads,
     cost: usize,
 }
@@ -116,11 +116,11 @@ impl ColdReads {
         ranges: &[LogRange],
         mut visit: impl FnMut(usize, Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut started: VecDeque<(usize, Turn<'_>, Instant)> = VecDeque::new();
+        let mut started: VecDeque<(usize, ColdReadPermit<'_>, Instant)> = VecDeque::new();
         let mut next = 0;
         loop {
             // A cache hit passes its turn on to the next range.
-            let mut unused: Option<Turn<'_>> = None;
+            let mut unused: Option<ColdReadPermit<'_>> = None;
             while let Some(range) = ranges.get(next) {
                 let kept = unused.take().filter(|turn| turn.cost >= range.cost());
                 let turn = match kept.or_else(|| self.try_turn(range.cost())) {
@@ -172,16 +172,16 @@ impl ColdReads {
     }
 
     /// Returns a turn if the budget is not used up and no reader is waiting.
-    fn try_turn(&self, cost: usize) -> Option<Turn<'_>> {
+    fn try_turn(&self, cost: usize) -> Option<ColdReadPermit<'_>> {
         let mut queue = self.queue.lock();
         if !queue.admits(queue.next_ticket) {
             return None;
         }
         queue.in_flight += cost;
-        Some(Turn { reads: self, cost })
+        Some(ColdReadPermit { reads: self, cost })
     }
 
-    fn wait_for_turn(&self, cost: usize) -> Turn<'_> {
+    fn wait_for_turn(&self, cost: usize) -> ColdReadPermit<'_> {
         let mut queue = self.queue.lock();
         let ticket = queue.next_ticket;
         queue.next_ticket += 1;
@@ -192,11 +192,11 @@ impl ColdReads {
         queue.in_flight += cost;
         // The budget may admit the next reader too.
         self.changed.notify_all();
-        Turn { reads: self, cost }
+        ColdReadPermit { reads: self, cost }
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ColdReadPermit<'_> {
     fn drop(&mut self) {
         self.reads.queue.lock().in_flight -= self.cost;
         self.reads.changed.notify_all();

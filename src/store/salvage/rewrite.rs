@@ -14,7 +14,7 @@ use crate::store::format::command::{Command, SubscriptionGroupConfig, TopicConfi
 use crate::store::state::{State, epoch};
 
 /// One step in writing the new log.
-pub(crate) enum Step<'a> {
+pub(crate) enum RewriteStep<'a> {
     /// Advances log time to this value in milliseconds.
     Time(i64),
     /// Starts a segment at the current log time.
@@ -24,7 +24,7 @@ pub(crate) enum Step<'a> {
     Message(&'a NewRecord<'a>, i64),
 }
 
-type Output<'a> = &'a mut dyn FnMut(Step<'_>) -> Result<(), SalvageError>;
+type Output<'a> = &'a mut dyn FnMut(RewriteStep<'_>) -> Result<(), SalvageError>;
 /// Receives the bytes that a pass over the log has read, and the length of the pass.
 type Progress<'a> = &'a mut dyn FnMut(u64, u64);
 
@@ -151,12 +151,12 @@ impl<'a> Writer<'a> {
     ) -> Result<(), SalvageError> {
         commands
             .into_iter()
-            .try_for_each(|command| (self.output)(Step::Command(&command)))
+            .try_for_each(|command| (self.output)(RewriteStep::Command(&command)))
     }
 
     fn advance(&mut self, log_time_ms: i64) -> Result<(), SalvageError> {
         self.log_time_ms = self.log_time_ms.max(log_time_ms);
-        (self.output)(Step::Time(self.log_time_ms))
+        (self.output)(RewriteStep::Time(self.log_time_ms))
     }
 
     /// Continues all queues at the offset `first`, unless that epoch or a later one has begun.
@@ -172,7 +172,7 @@ impl<'a> Writer<'a> {
             true => self.record,
             false => "an earlier offset epoch, which a salvage has kept",
         };
-        (self.output)(Step::Segment)?;
+        (self.output)(RewriteStep::Segment)?;
         self.commands(epoch::commands_for(
             first,
             self.log_time_ms,
@@ -218,7 +218,7 @@ impl<'a> Writer<'a> {
         };
         let offset = queue.next;
         queue.next += 1;
-        (self.output)(Step::Message(&copy, offset))?;
+        (self.output)(RewriteStep::Message(&copy, offset))?;
         let purge = |group: &str| Command::PurgeDeadLetters {
             group: group.to_string(),
             offsets: vec![offset],

@@ -112,7 +112,7 @@ pub(super) struct Situation<'a> {
 
 /// The next action of a candidate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum PromotionStep {
     /// Give up, because another node has begun this term.
     Yield(u64),
     Wait(Blocker),
@@ -135,26 +135,26 @@ pub(super) struct Takeover {
 }
 
 /// Returns the next step of a takeover.
-pub(super) fn next_step(now: Situation<'_>) -> Step {
+pub(super) fn next_step(now: Situation<'_>) -> PromotionStep {
     // The terms of unrelated logs must not decide which group keeps a broker name.
     if now.attempt.ballot.is_none()
         && !sabotage::on(Sabotage::ForeignMasterIgnored)
         && let Some(blocker) = now.foreign_master()
     {
-        return Step::Wait(blocker);
+        return PromotionStep::Wait(blocker);
     }
     if let Some(term) = now.superseded_by() {
-        return Step::Yield(term);
+        return PromotionStep::Yield(term);
     }
     let (source, best) = now.best();
     let waived = now.may_skip_anything();
     let blockers = now.blockers(best);
     let blocks = |blocker: &&Blocker| !(waived && blocker.can_be_accepted());
     if let Some(blocker) = blockers.iter().find(blocks) {
-        return Step::Wait(blocker.clone());
+        return PromotionStep::Wait(blocker.clone());
     }
     let Some(ballot) = now.attempt.ballot else {
-        return Step::ChooseBallot(now.highest_term());
+        return PromotionStep::ChooseBallot(now.highest_term());
     };
     // A running master goes first. If it learned of the ballot from a slave, it could not finish
     // its writes. The candidate is next, so that its vote covers all ballots that it has used.
@@ -164,12 +164,12 @@ pub(super) fn next_step(now: Situation<'_>) -> Step {
         .filter(|(_, report)| report.term < ballot);
     let next = unpromised.min_by_key(|(node, report)| (!report.leads, **node != now.node));
     if let Some((node, _)) = next {
-        return Step::RequestPromise(*node);
+        return PromotionStep::RequestPromise(*node);
     }
     if source != now.node && !sabotage::on(Sabotage::FetchSkipped) {
-        return Step::Fetch(source);
+        return PromotionStep::Fetch(source);
     }
-    Step::Lead(Takeover {
+    PromotionStep::Lead(Takeover {
         skipped: now.missing_members(best).collect(),
         may_lose: !blockers.is_empty() || !now.master_vouches_for(best) || now.has_rival_log(best),
     })

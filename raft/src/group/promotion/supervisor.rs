@@ -19,7 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::compare::{self, Comparison};
 use super::contact::State;
 use super::replica::{Replica, Standing};
-use super::rules::{self, Blocker, SKIP_AFTER, Situation, Step, Takeover, TakeoverAttempt};
+use super::rules::{
+    self, Blocker, PromotionStep, SKIP_AFTER, Situation, Takeover, TakeoverAttempt,
+};
 use crate::env::{Env, random};
 use crate::group::config::{EpochPayload, MasterClaim};
 use crate::group::roster::Roster;
@@ -215,7 +217,7 @@ impl Supervisor {
             elapsed: SKIP_AFTER,
         });
         Ok(match step {
-            Step::Wait(blocker) => Some(blocker),
+            PromotionStep::Wait(blocker) => Some(blocker),
             _ => None,
         })
     }
@@ -244,28 +246,30 @@ impl Supervisor {
             attempt,
             elapsed,
         });
-        if let Step::Wait(Blocker::ForeignMaster(address)) = &step {
+        if let PromotionStep::Wait(Blocker::ForeignMaster(address)) = &step {
             attempt.foreign_master = Some(address.clone());
         }
         let ballot = attempt.ballot.unwrap_or_default();
         let claim = attempt.claim;
         match step {
-            Step::Yield(term) => self.give_up(term).await?,
-            Step::Wait(_) if age < SKIP_AFTER + SLOW_POLL => return Ok(FAST_POLL),
+            PromotionStep::Yield(term) => self.give_up(term).await?,
+            PromotionStep::Wait(_) if age < SKIP_AFTER + SLOW_POLL => return Ok(FAST_POLL),
             // The name servers have to respond for a few seconds before their lists count.
-            Step::Wait(Blocker::NoNameServer) if age < 2 * SKIP_AFTER => return Ok(FAST_POLL),
-            Step::Wait(blocker) => {
+            PromotionStep::Wait(Blocker::NoNameServer) if age < 2 * SKIP_AFTER => {
+                return Ok(FAST_POLL);
+            }
+            PromotionStep::Wait(blocker) => {
                 self.warn_once(waiting_message(&blocker, &claim));
                 self.publish(roster, Some(blocker));
                 return Ok(SLOW_POLL);
             }
-            Step::ChooseBallot(highest) => {
+            PromotionStep::ChooseBallot(highest) => {
                 let random = random::thread_rng().next_u64();
                 attempt.ballot = Some(rules::ballot_above(highest, claim.is_promotion, random));
             }
-            Step::RequestPromise(from) => self.request_promise(from, ballot).await?,
-            Step::Fetch(from) => self.fetch(from, ballot).await?,
-            Step::Lead(takeover) => {
+            PromotionStep::RequestPromise(from) => self.request_promise(from, ballot).await?,
+            PromotionStep::Fetch(from) => self.fetch(from, ballot).await?,
+            PromotionStep::Lead(takeover) => {
                 self.lead(ballot, &claim, &reports[&node], &takeover)
                     .await?
             }

@@ -15,7 +15,7 @@ use crate::types::Position;
 const CHUNK: usize = 1 << 20;
 
 /// Result of one scan step.
-pub(crate) enum Step {
+pub(crate) enum ScanStep {
     Entry(Record),
     /// The scan reached its limit exactly at the end of an entry.
     End,
@@ -66,21 +66,21 @@ impl Scanner {
         &self.expected
     }
 
-    /// Reads the next entry. The scanner advances only if the result is [`Step::Entry`].
-    pub fn step(&mut self) -> io::Result<Step> {
+    /// Reads the next entry. The scanner advances only if the result is [`ScanStep::Entry`].
+    pub fn step(&mut self) -> io::Result<ScanStep> {
         let room = self.limit - self.position();
         if room == 0 {
-            return Ok(Step::End);
+            return Ok(ScanStep::End);
         }
         self.fill(FRAME_BYTES.min(usize::try_from(room).unwrap_or(usize::MAX)))?;
         let head = match decode_head(&self.buffer, room) {
             Ok(head) => head,
-            Err(error) => return Ok(Step::Bad(error)),
+            Err(error) => return Ok(ScanStep::Bad(error)),
         };
         let framed = usize::try_from(head.framed()).expect("a payload's length fits");
         self.fill(framed)?;
         if self.buffer.len() < framed {
-            return Ok(Step::Bad(FrameError::Short {
+            return Ok(ScanStep::Bad(FrameError::Short {
                 have: self.buffer.len() as u64,
                 need: head.framed(),
             }));
@@ -91,11 +91,11 @@ impl Scanner {
         match checked {
             Ok(record) => {
                 self.expected = Expected::after(&record);
-                Ok(Step::Entry(record))
+                Ok(ScanStep::Entry(record))
             }
             Err(error) => {
                 self.discard_buffer();
-                Ok(Step::Bad(error))
+                Ok(ScanStep::Bad(error))
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::env::LogFile;
 use crate::log::error::is_lost;
 use crate::log::format::codec::{Expected, FrameError, Record};
 use crate::log::format::header::Header;
-use crate::log::format::scan::{Scanner, Step};
+use crate::log::format::scan::{ScanStep, Scanner};
 use crate::log::format::segment::Segment;
 use crate::log::format::table::Table;
 use crate::log::repair::damaged_segments::Damage;
@@ -167,15 +167,15 @@ fn read_part(
     let mut bytes = 0;
     for index in part.indexes.clone() {
         match scanner.step().map_err(|error| unreadable(segment, error))? {
-            Step::Entry(record) => {
+            ScanStep::Entry(record) => {
                 bytes += record.framed();
                 if bytes > limit && !into.is_empty() {
                     return Ok(());
                 }
                 into.push(record);
             }
-            Step::End => return Err(damaged(segment, index, scanner.position(), None)),
-            Step::Bad(error) => {
+            ScanStep::End => return Err(damaged(segment, index, scanner.position(), None)),
+            ScanStep::Bad(error) => {
                 return Err(damaged(segment, index, scanner.position(), Some(error)));
             }
         }
@@ -264,12 +264,12 @@ pub(crate) fn scan_table(
     );
     loop {
         match scanner.step().map_err(|error| unreadable(segment, error))? {
-            Step::Entry(record) => table.push(&record),
-            Step::End if table.fits(header, next) => return Ok(table),
-            Step::End => {
+            ScanStep::Entry(record) => table.push(&record),
+            ScanStep::End if table.fits(header, next) => return Ok(table),
+            ScanStep::End => {
                 return Err(damaged(segment, table.next_index(), table.end, None));
             }
-            Step::Bad(error) => {
+            ScanStep::Bad(error) => {
                 return Err(damaged(segment, table.next_index(), table.end, Some(error)));
             }
         }

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use crate::env::{LogFile, WriterMode};
 use crate::log::error::ReadError;
 use crate::log::format::codec::{Expected, FRAME_BYTES, Kind, decode_members};
-use crate::log::format::scan::{Scanner, Step};
+use crate::log::format::scan::{ScanStep, Scanner};
 use crate::log::format::segment::Segment;
 use crate::log::recovery::tail::beginning;
 use crate::log::shared::Shared;
@@ -327,9 +327,9 @@ impl LogReader {
         let mut waited_at = None;
         loop {
             match scanner.step().map_err(io)? {
-                Step::Entry(record) => visit(scanned(&record)),
-                Step::End => return Ok(*scanner.expected()),
-                Step::Bad(_) if waited_at != Some(scanner.position()) => {
+                ScanStep::Entry(record) => visit(scanned(&record)),
+                ScanStep::End => return Ok(*scanner.expected()),
+                ScanStep::Bad(_) if waited_at != Some(scanner.position()) => {
                     waited_at = Some(scanner.position());
                     let pauses = self.pauses_for_repair(scanner.position());
                     // In the single-threaded simulation, sleeping would also block the repair.
@@ -338,7 +338,7 @@ impl LogReader {
                     }
                     scanner.discard_buffer();
                 }
-                Step::Bad(error) => {
+                ScanStep::Bad(error) => {
                     let index = scanner.expected().index.unwrap_or(header.first_index);
                     return Err(ReadError::Damaged {
                         path: segment.path.clone(),

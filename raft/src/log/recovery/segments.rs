@@ -12,7 +12,7 @@ use crate::log::error::{OpenError, is_lost};
 use crate::log::format::codec::{FRAME_BYTES, FrameError};
 use crate::log::format::header::{self, HEADER_BYTES, Header, HeaderError, Mark};
 use crate::log::format::purged::Purged;
-use crate::log::format::scan::{Scanner, Step};
+use crate::log::format::scan::{ScanStep, Scanner};
 use crate::log::format::segment::{self, Segment};
 use crate::log::format::table::Table;
 use crate::log::format::vote::VoteFile;
@@ -341,8 +341,8 @@ fn ends_early(files: &dyn Files, before: &Segment, next: &Header) -> std::io::Re
     let mut scanner = Scanner::new(file, header.group, header.first, next.first, from);
     loop {
         match scanner.step()? {
-            Step::Entry(_) => {}
-            end => return Ok(matches!(end, Step::Bad(FrameError::Zero))),
+            ScanStep::Entry(_) => {}
+            end => return Ok(matches!(end, ScanStep::Bad(FrameError::Zero))),
         }
     }
 }

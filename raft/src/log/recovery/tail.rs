@@ -10,7 +10,7 @@ use crate::env::LogFile;
 use crate::log::error::OpenError;
 use crate::log::format::codec::{Expected, FrameError};
 use crate::log::format::header::{HEADER_BYTES, Header, Mark};
-use crate::log::format::scan::{Scanner, Step};
+use crate::log::format::scan::{ScanStep, Scanner};
 use crate::log::format::table::Table;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
@@ -89,9 +89,9 @@ pub(crate) fn recover(
     let mut table = Table::empty(header);
     let (stop, reason) = loop {
         match scanner.step().map_err(io)? {
-            Step::Entry(record) => table.push(&record),
-            Step::End => break (Stop::Empty, None),
-            Step::Bad(error) => break (Stop::of(&error), Some(error)),
+            ScanStep::Entry(record) => table.push(&record),
+            ScanStep::End => break (Stop::Empty, None),
+            ScanStep::Bad(error) => break (Stop::of(&error), Some(error)),
         }
     };
     let decision = decide(table.end, &stop, mark.position);

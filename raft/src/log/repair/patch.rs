@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use crate::env::LogFile;
 use crate::log::format::codec::{self, Expected, FRAME_BYTES, Kind, Record};
 use crate::log::format::header::{HEADER_BYTES, Header};
-use crate::log::format::scan::{Scanner, Step};
+use crate::log::format::scan::{ScanStep, Scanner};
 use crate::log::recovery::tail::beginning;
 use crate::types::{EntryId, Position};
 
@@ -85,9 +85,9 @@ impl Extent {
         let mut scanner = Scanner::new(self.file.clone(), group, first, self.end, from);
         while scanner.position() - from.position < bytes {
             match scanner.step()? {
-                Step::Entry(_) => {}
-                Step::End => return Ok(Checked::Intact),
-                Step::Bad(error) => {
+                ScanStep::Entry(_) => {}
+                ScanStep::End => return Ok(Checked::Intact),
+                ScanStep::Bad(error) => {
                     let text = format!(
                         "{}: entry {} at byte {} is damaged ({error})",
                         self.path.display(),

@@ -44,7 +44,7 @@ const MARK_EVERY_BYTES: u64 = 1 << 20;
 
 /// Entries collected for the next write. All belong to one generation.
 #[derive(Default)]
-struct Pending {
+struct PendingWrite {
     records: Vec<Record>,
     bytes: u64,
     dones: Vec<Done>,
@@ -55,7 +55,7 @@ pub(crate) struct Writer {
     vote: VoteFile,
     purged: PurgedFile,
     active: Option<Active>,
-    pending: Pending,
+    pending: PendingWrite,
     /// Thread that preallocates the next segment file.
     prepared: Option<JoinHandle<io::Result<Arc<dyn LogFile>>>>,
     /// Thread that deletes purged segments.
@@ -100,7 +100,7 @@ impl Writer {
             vote: start.vote,
             purged: start.purged,
             active,
-            pending: Pending::default(),
+            pending: PendingWrite::default(),
             prepared: None,
             removing: None,
             written: (start.last, start.end),

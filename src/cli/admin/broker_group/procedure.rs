@@ -8,7 +8,9 @@ use crate::admin::broker::REQUEST_TIMEOUT;
 use crate::admin::output::{self, counted};
 use crate::args::{Format, duration};
 use crate::{CliError, client};
-use quorumlog::migration::{AccountOptions, Backlog, Context, Event, MoveError, Preview, Verdict};
+use quorumlog::migration::{
+    AccountOptions, Backlog, Context, DrainReport, Event, MoveError, Preview,
+};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Servers {
@@ -233,7 +235,7 @@ pub(super) fn table(backlog: &[Backlog]) -> String {
 /// Prints the result of a wait for the group `name`, and fails unless it is safe to stop.
 pub(super) fn conclude(
     name: &str,
-    verdict: &Verdict,
+    verdict: &DrainReport,
     mut json: Value,
     format: Format,
 ) -> Result<(), CliError> {

@@ -57,7 +57,7 @@ pub(super) enum Fact {
 /// The relation of an installed file to the checksum that the host has kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Origin {
+pub(super) enum FileOrigin {
     Recorded,
     Edited,
     Unrecorded,
@@ -67,7 +67,7 @@ pub(super) enum Origin {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Host {
     pub files: HostFiles,
-    pub origins: BTreeMap<String, Origin>,
+    pub origins: BTreeMap<String, FileOrigin>,
     /// The `broker.conf` with which the running node has started. It is empty if that is unknown.
     pub started_with: String,
     /// The `broker.conf` that this tool has installed last.

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use super::error::ApplyError;
-use super::machines::{Fact, Host, Origin, Script};
+use super::machines::{Fact, FileOrigin, Host, Script};
 use super::rules::{self, Decisions, differences, joins};
 use super::step::{Action, Loaded, Step};
 use super::survey::{RETIRED_IDS, Rendered, Survey, Target};
@@ -410,8 +410,8 @@ impl<'a> Planner<'a> {
         let mut details = Vec::new();
         for (name, text) in files.iter().filter(|(name, _)| *name != ADMIN_FILE) {
             let earlier = host.files.insert(name.clone(), text.clone());
-            let origin = host.origins.insert(name.clone(), Origin::Recorded);
-            if earlier.as_ref() != Some(text) || origin != Some(Origin::Recorded) {
+            let origin = host.origins.insert(name.clone(), FileOrigin::Recorded);
+            if earlier.as_ref() != Some(text) || origin != Some(FileOrigin::Recorded) {
                 names.push(name.as_str());
             }
             if let Some(earlier) = earlier.filter(|_| name == BROKER_CONF) {
@@ -425,7 +425,7 @@ impl<'a> Planner<'a> {
             && host
                 .origins
                 .remove(BACKUP_TIMER)
-                .is_some_and(|origin| origin != Origin::Unrecorded)
+                .is_some_and(|origin| origin != FileOrigin::Unrecorded)
         {
             names.push("no backup timer");
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use super::error::ApplyError;
-use super::machines::{Fact, Host, HostError, Machines, Origin};
+use super::machines::{Fact, FileOrigin, Host, HostError, Machines};
 use crate::deployment::checks::checked_groups;
 use crate::deployment::description::{NodeDescription, host_of, peer_entries};
 use crate::deployment::draft::properties;
@@ -334,9 +334,9 @@ fn edited_files<'a>(
         .origins
         .iter()
         .filter(move |(file, origin)| match origin {
-            Origin::Recorded => false,
-            Origin::Edited => true,
-            Origin::Unrecorded => !is_former(file),
+            FileOrigin::Recorded => false,
+            FileOrigin::Edited => true,
+            FileOrigin::Unrecorded => !is_former(file),
         });
     edited.map(|(file, _)| file)
 }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Pending, revoked};
 use crate::api::{ClientRequest, ClientResponse, Outcome};
 use crate::cluster::Cluster;
-use crate::cluster::poll_calls::{Occasion, Turn};
+use crate::cluster::poll_calls::{Occasion, PollCallPermit};
 use crate::cluster::request::Request;
 use crate::cluster::router::state::{PollClaim, Router};
 use crate::limits::Permit;
@@ -141,7 +141,7 @@ impl<N: Send + Sync> Pending<N> {
 }
 
 /// Waits until a call is free.
-async fn take_turn(cluster: &Cluster, occasion: Occasion) -> Option<Turn<'_>> {
+async fn take_turn(cluster: &Cluster, occasion: Occasion) -> Option<PollCallPermit<'_>> {
     let begun = Instant::now();
     let turn = cluster.forwarding.poll_calls.turn(occasion).await?;
     if begun.elapsed() >= SLOW_TURN {

@@ -3,7 +3,7 @@ mod model;
 use std::collections::BTreeMap;
 
 use super::HandoverError::{BothOpen, MissingReplica};
-use super::Step::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open};
+use super::HandoverStep::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open};
 use super::*;
 use crate::migration::evidence::Reader;
 
@@ -65,8 +65,11 @@ fn the_new_group_opens_only_after_the_old_group_is_closed_and_drained() {
         ("new-open leader-writable", Err(BothOpen)),
         ("new-open leader-unmarked", Err(BothOpen)),
         ("leader-writable follower-down", Err(MissingReplica)),
-        ("leader-writable old-offered third-group", Ok(Step::Pin)),
-        ("leader-unmarked version-4", Ok(Step::Pin)),
+        (
+            "leader-writable old-offered third-group",
+            Ok(HandoverStep::Pin),
+        ),
+        ("leader-unmarked version-4", Ok(HandoverStep::Pin)),
     ] {
         assert_eq!(state(deviations).forward(), expected, "{deviations}");
     }
@@ -81,7 +84,7 @@ fn the_way_back_closes_and_drains_the_new_group() {
         ("lag", AwaitConsumers),
         ("", Done),
         ("follower-down version-4 new-unlisted", Done),
-        ("new-open new-offered third-group", Step::Pin),
+        ("new-open new-offered third-group", HandoverStep::Pin),
     ] {
         assert_eq!(state(deviations).backward(), Ok(expected), "{deviations}");
     }

@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::migration::evidence::{Consumption, Reader};
-use crate::migration::handover::{Handover, Pause, QuietPeriod, Reading, ReplicaFence, Step};
+use crate::migration::handover::{
+    Handover, HandoverStep, Pause, QuietPeriod, Reading, ReplicaFence,
+};
 use crate::migration::pin::{Listing, QueueList};
 
 const SEEDS: u64 = 200;
@@ -410,22 +412,22 @@ impl World {
                 state.forward().map_err(|_| Stopped)?
             };
             match step {
-                Step::Pin if self.has(Bug::NoSecondPin) && state.is_fenced(is_undo) => {}
-                Step::Pin => self.pin(&state.pin(is_undo).unwrap().entry)?,
-                Step::Mark if self.has(Bug::MarksOnce) && leader.fence.is_marked => {}
-                Step::Mark => {
+                HandoverStep::Pin if self.has(Bug::NoSecondPin) && state.is_fenced(is_undo) => {}
+                HandoverStep::Pin => self.pin(&state.pin(is_undo).unwrap().entry)?,
+                HandoverStep::Mark if self.has(Bug::MarksOnce) && leader.fence.is_marked => {}
+                HandoverStep::Mark => {
                     for replica in replicas {
                         self.request()?;
                         self.replicas[replica].fence.is_marked = true;
                     }
                 }
-                Step::Close if !is_undo => self.set_read_only(replicas, true)?,
-                Step::Close | Step::Open => {
+                HandoverStep::Close if !is_undo => self.set_read_only(replicas, true)?,
+                HandoverStep::Close | HandoverStep::Open => {
                     self.request()?;
-                    self.is_new_open = step == Step::Open;
+                    self.is_new_open = step == HandoverStep::Open;
                 }
-                Step::AwaitRoutes | Step::AwaitConsumers => {}
-                Step::Done => return self.set_read_only(replicas, !is_undo),
+                HandoverStep::AwaitRoutes | HandoverStep::AwaitConsumers => {}
+                HandoverStep::Done => return self.set_read_only(replicas, !is_undo),
             }
         }
     }

@@ -41,7 +41,7 @@ const REPEATS_WITHIN: Duration = Duration::from_secs(3);
 const TASK_BYTES: usize = 2048;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum DeliveryVerdict {
     Received,
     Doubtful,
     Undecided,
@@ -59,12 +59,12 @@ struct Evidence {
 }
 
 impl Evidence {
-    fn verdict(&self) -> Verdict {
+    fn verdict(&self) -> DeliveryVerdict {
         let Some(next) = self.next_poll else {
             // Only a full cache keeps a running consumer from polling.
             return match self.running_after_deadline >= REPEATS_WITHIN {
-                true => Verdict::Received,
-                false => Verdict::Undecided,
+                true => DeliveryVerdict::Received,
+                false => DeliveryVerdict::Undecided,
             };
         };
         let has_id = self.attempt_id.is_some();
@@ -74,8 +74,8 @@ impl Evidence {
         let is_in_time = next.arrived + TRANSIT_MAX < self.deadline
             || sabotage::on(Sabotage::LostResponseRenewed);
         match !is_abandoned && (reveals_timeout || is_in_time) {
-            true => Verdict::Received,
-            false => Verdict::Doubtful,
+            true => DeliveryVerdict::Received,
+            false => DeliveryVerdict::Doubtful,
         }
     }
 }
@@ -128,8 +128,8 @@ impl Renewal {
             };
             let now = Instant::now();
             match evidence.verdict() {
-                Verdict::Doubtful => return,
-                Verdict::Received => {
+                DeliveryVerdict::Doubtful => return,
+                DeliveryVerdict::Received => {
                     if self
                         .renew(&call, renewal_time(failed_poll, self.retries))
                         .await
@@ -137,7 +137,7 @@ impl Renewal {
                         return;
                     }
                 }
-                Verdict::Undecided => {
+                DeliveryVerdict::Undecided => {
                     let is_due =
                         connection.last_call() >= extended && visible - now <= UNDECIDED / 2;
                     if is_due && self.renew(&call, UNDECIDED).await {
@@ -164,8 +164,8 @@ impl Renewal {
 
 #[cfg(test)]
 mod tests {
+    use super::DeliveryVerdict::{Doubtful, Received, Undecided};
     use super::FailedPoll::{NewAttempt, SameAttempt, Unknown};
-    use super::Verdict::{Doubtful, Received, Undecided};
     use super::*;
 
     #[test]

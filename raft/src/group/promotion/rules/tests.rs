@@ -1,3 +1,4 @@
+use super::PromotionStep::{ChooseBallot, Fetch, Lead, RequestPromise, Wait, Yield};
 use super::*;
 use crate::group::roster::{Process, Registered};
 use crate::types::Peer;
@@ -105,7 +106,7 @@ impl Case {
 }
 
 #[track_caller]
-fn check<T>(change: impl FnOnce(&mut Case) -> T, expected: Step) {
+fn check<T>(change: impl FnOnce(&mut Case) -> T, expected: PromotionStep) {
     let mut case = Case {
         node: 2,
         reports: (1..=3).map(|node| (node, report(node))).collect(),
@@ -130,31 +131,31 @@ fn check<T>(change: impl FnOnce(&mut Case) -> T, expected: Step) {
     assert_eq!(step, expected);
 }
 
-fn waits_for(address: &str) -> Step {
-    Step::Wait(Blocker::Unreachable(vec![address.to_string()]))
+fn waits_for(address: &str) -> PromotionStep {
+    Wait(Blocker::Unreachable(vec![address.to_string()]))
 }
 
-fn leads(skipped: &[NodeId], may_lose: bool) -> Step {
+fn leads(skipped: &[NodeId], may_lose: bool) -> PromotionStep {
     let skipped = skipped.to_vec();
-    Step::Lead(Takeover { skipped, may_lose })
+    Lead(Takeover { skipped, may_lose })
 }
 
 #[test]
 #[rustfmt::skip]
 fn a_takeover_collects_promises_then_fetches_the_best_log_then_leads() {
-    check(|_| {}, Step::ChooseBallot(TERM));
-    check(|c| { c.lists(silent(Some(TERM))); }, Step::ChooseBallot(TERM));
-    check(|c| c.attempt.ballot = Some(BALLOT), Step::RequestPromise(2));
-    check(|c| { c.attempt.ballot = Some(BALLOT); c.of(1).leads = true }, Step::RequestPromise(1));
+    check(|_| {}, ChooseBallot(TERM));
+    check(|c| { c.lists(silent(Some(TERM))); }, ChooseBallot(TERM));
+    check(|c| c.attempt.ballot = Some(BALLOT), RequestPromise(2));
+    check(|c| { c.attempt.ballot = Some(BALLOT); c.of(1).leads = true }, RequestPromise(1));
     check(|c| { let r = c.promised().of(3); (r.term, r.last) = (TERM, id(TERM, 99)) },
-        Step::RequestPromise(3));
-    check(|c| c.promised().of(3).last = id(TERM, 91), Step::Fetch(3));
+        RequestPromise(3));
+    check(|c| c.promised().of(3).last = id(TERM, 91), Fetch(3));
     // A later term wins over a longer log.
     check(|c| { c.promised().of(1).last = id(TERM, 99); c.of(3).last = id(TERM + 2, 80) },
-        Step::Fetch(3));
+        Fetch(3));
     check(|c| { c.promised(); }, leads(&[], false));
-    check(|c| c.promised().of(3).term = BALLOT + 2, Step::Yield(BALLOT + 2));
-    check(|c| { c.promised().lists(silent(Some(BALLOT + 3))); }, Step::Yield(BALLOT + 3));
+    check(|c| c.promised().of(3).term = BALLOT + 2, Yield(BALLOT + 2));
+    check(|c| { c.promised().lists(silent(Some(BALLOT + 3))); }, Yield(BALLOT + 3));
 }
 
 #[test]
@@ -162,12 +163,12 @@ fn a_takeover_collects_promises_then_fetches_the_best_log_then_leads() {
 fn every_replica_in_the_best_log_or_at_a_name_server_must_respond() {
     check(|c| { c.down(3); }, waits_for("peer3"));
     check(|c| { c.lists(listed(4, 4, "g")); }, waits_for("peer4"));
-    check(|c| { c.lists(listed(4, 4, "other")); }, Step::ChooseBallot(TERM));
+    check(|c| { c.lists(listed(4, 4, "other")); }, ChooseBallot(TERM));
     check(|c| { c.lists(silent(None)); }, waits_for("silent"));
     check(|c| { c.lists(silent(Some(TERM + 2))); }, waits_for("silent"));
     // The best log decides who is a member.
     check(|c| { let r = c.down(3).of(1); r.last = id(TERM, 91); r.members.nodes.remove(&3) },
-        Step::ChooseBallot(TERM));
+        ChooseBallot(TERM));
     check(|c| {
         let r = c.of(3);
         r.last = id(TERM, 91);
@@ -181,34 +182,34 @@ fn every_replica_in_the_best_log_or_at_a_name_server_must_respond() {
 #[test]
 #[rustfmt::skip]
 fn the_old_master_is_skipped_only_after_a_timeout_and_with_a_loss_record() {
-    let no_loss_record = || Step::Wait(Blocker::NoLossRecord(address(1)));
+    let no_loss_record = || Wait(Blocker::NoLossRecord(address(1)));
     check(|c| { c.saw_loss().promised(); }, leads(&[1], true));
     check(|c| { c.down(1); }, no_loss_record());
     check(|c| c.saw_loss().of(2).last = id(TERM + 2, 91), no_loss_record());
     check(|c| c.saw_loss().elapsed = SKIP_AFTER / 2, waits_for("peer1"));
     check(|c| c.saw_loss().attempt.responded.insert(1), waits_for("peer1"));
     check(|c| { c.saw_loss().lists(listed(1, 1, "g")); }, waits_for("peer1"));
-    check(|c| c.saw_loss().roster.is_complete = false, Step::Wait(Blocker::NoNameServer));
-    check(|c| c.roster.is_complete = false, Step::ChooseBallot(TERM));
+    check(|c| c.saw_loss().roster.is_complete = false, Wait(Blocker::NoNameServer));
+    check(|c| c.roster.is_complete = false, ChooseBallot(TERM));
     check(|c| { c.down(1).accepted().promised(); }, leads(&[1], true));
 }
 
 #[test]
 #[rustfmt::skip]
 fn some_blockers_hold_even_if_the_operator_accepts_a_loss() {
-    let duplicate = |node: NodeId| Step::Wait(Blocker::Duplicate(format!("client{node}")));
+    let duplicate = |node: NodeId| Wait(Blocker::Duplicate(format!("client{node}")));
     check(|c| { c.accepted().lists(listed(2, 77, "g")); }, duplicate(2));
-    check(|c| { c.restart().lists(listed(1, 77, "g")); }, Step::ChooseBallot(TERM));
+    check(|c| { c.restart().lists(listed(1, 77, "g")); }, ChooseBallot(TERM));
     check(|c| c.restart().lists(listed(1, 77, "g")).of(1).address.push('x'), duplicate(1));
     check(|c| { c.lists(listed(3, 77, "g")); },
-        Step::Wait(Blocker::CopiedReplica("client3".into())));
+        Wait(Blocker::CopiedReplica("client3".into())));
     check(|c| { let r = c.accepted().of(3); (r.last, r.purged) = (id(TERM, 99), id(TERM, 91)) },
-        Step::Wait(Blocker::TooFarBehind(address(3))));
-    check(|c| *c.accepted().down(1).down(3).of(2) = Report::default(), Step::Wait(Blocker::NoData));
+        Wait(Blocker::TooFarBehind(address(3))));
+    check(|c| *c.accepted().down(1).down(3).of(2) = Report::default(), Wait(Blocker::NoData));
     check(|c| c.accepted().of(2).members.voters = vec![vec![1, 2, 3]],
-        Step::Wait(Blocker::ElectedGroup));
+        Wait(Blocker::ElectedGroup));
     check(|c| { let r = c.of(1); (r.leads, r.last) = (true, id(TERM, 9000)) },
-        Step::Wait(Blocker::CatchingUp));
+        Wait(Blocker::CatchingUp));
 }
 
 /// The candidate may be an outdated copy, and the listed slave may run on the original directory.
@@ -219,23 +220,23 @@ fn a_master_without_a_recorded_address_waits_for_a_process_with_its_identity() {
         let address = String::new();
         case.of(1).members.nodes = [(1, Peer::at(address))].into();
     };
-    check(lone_master, Step::ChooseBallot(TERM));
+    check(lone_master, ChooseBallot(TERM));
     let with_twin = |case: &mut Case| lone_master(case.lists(listed(1, 77, "g")));
-    check(with_twin, Step::Wait(Blocker::Duplicate("client1".into())));
+    check(with_twin, Wait(Blocker::Duplicate("client1".into())));
 }
 
 #[test]
 #[rustfmt::skip]
 fn a_restarting_master_yields_to_any_later_term_of_another_node() {
     let patience = Some(Duration::from_secs(30));
-    check(|c| { c.restart(); }, Step::ChooseBallot(TERM));
+    check(|c| { c.restart(); }, ChooseBallot(TERM));
     check(|c| { let r = c.restart().of(3); (r.term, r.voted_for) = (BALLOT, 2) },
-        Step::Yield(BALLOT));
-    check(|c| { c.restart().lists(silent(Some(BALLOT))); }, Step::Yield(BALLOT));
-    check(|c| c.restart().of(1).voted_for = 2, Step::Yield(TERM));
-    check(|c| c.restart().node = 2, Step::Yield(TERM));
+        Yield(BALLOT));
+    check(|c| { c.restart().lists(silent(Some(BALLOT))); }, Yield(BALLOT));
+    check(|c| c.restart().of(1).voted_for = 2, Yield(TERM));
+    check(|c| c.restart().node = 2, Yield(TERM));
     // The master's directory is an old copy.
-    check(|c| c.restart().of(3).term = TERM + 2, Step::ChooseBallot(TERM + 2));
+    check(|c| c.restart().of(3).term = TERM + 2, ChooseBallot(TERM + 2));
     check(|c| c.restart().down(3).attempt.claim.patience = patience, waits_for("peer3"));
     check(|c| { c.restart().down(3).promised().attempt.claim.patience = patience; c.elapsed *= 10 },
         leads(&[3], true));
@@ -280,14 +281,14 @@ fn ballots_are_even_and_distinct_and_only_a_promotion_starts_an_epoch() {
 #[test]
 #[rustfmt::skip]
 fn accepting_a_loss_does_not_start_a_takeover_that_cannot_finish() {
-    let damaged = || Step::Wait(Blocker::Damaged(address(3)));
-    check(|c| c.accepted().of(2).is_full = true, Step::Wait(Blocker::DiskFull));
-    check(|c| c.restart().of(1).is_full = true, Step::ChooseBallot(TERM));
+    let damaged = || Wait(Blocker::Damaged(address(3)));
+    check(|c| c.accepted().of(2).is_full = true, Wait(Blocker::DiskFull));
+    check(|c| c.restart().of(1).is_full = true, ChooseBallot(TERM));
     check(|c| { let r = c.accepted().of(1); (r.leads, r.last) = (true, id(TERM, 9000)) },
-        Step::Wait(Blocker::CatchingUp));
+        Wait(Blocker::CatchingUp));
     check(|c| { let r = c.accepted().of(3); (r.is_damaged, r.last) = (true, id(TERM, 91)) },
         damaged());
-    check(|c| c.of(3).is_damaged = true, Step::ChooseBallot(TERM));
+    check(|c| c.of(3).is_damaged = true, ChooseBallot(TERM));
 }
 
 #[test]
@@ -296,13 +297,13 @@ fn a_candidate_neither_deposes_nor_yields_to_the_master_of_another_group() {
     for term in [TERM - 2, TERM + 2] {
         let mut master = Registered { master_term: Some(term), ..listed(4, 4, "other") };
         master.process.as_mut().unwrap().leads = true;
-        let waits = Step::Wait(Blocker::ForeignMaster("client4".into()));
+        let waits = Wait(Blocker::ForeignMaster("client4".into()));
         check(|c| { c.restart().lists(master.clone()); }, waits.clone());
         check(|c| { c.accepted().lists(master); }, waits);
     }
     let seen = |case: &mut Case| case.restart().attempt.foreign_master = Some("silent".into());
     check(|c| seen(c.lists(silent(Some(TERM)))), waits_for("silent"));
-    check(|c| { seen(c); c.roster.is_complete = false }, Step::Wait(Blocker::NoNameServer));
-    check(|c| seen(c.accepted().lists(silent(Some(TERM)))), Step::ChooseBallot(TERM));
-    check(seen, Step::ChooseBallot(TERM));
+    check(|c| { seen(c); c.roster.is_complete = false }, Wait(Blocker::NoNameServer));
+    check(|c| seen(c.accepted().lists(silent(Some(TERM)))), ChooseBallot(TERM));
+    check(seen, ChooseBallot(TERM));
 }

@@ -5,7 +5,7 @@ mod model;
 use clap::Parser;
 
 use self::model::{FATAL, LOCKS_OUT, Model, OLD_VERSION};
-use super::machines::{Fact, Machines, Origin, Script};
+use super::machines::{Fact, FileOrigin, Machines, Script};
 use super::{ApplyArgs, apply};
 use crate::deployment::checks::checked_groups;
 use crate::deployment::description::FILE;
@@ -381,7 +381,7 @@ fn an_edit_on_a_host_is_shown_without_secrets_and_overwritten_only_on_request() 
     *host.files.get_mut(BROKER_CONF).unwrap() += "maxMessageSize=9999\n\
          tls.server.keyPassword=planted\nplanted=1\n\
          listenPort=1\ndLegerPeers=n2-typo:1\n";
-    host.origins.insert(BROKER_CONF.into(), Origin::Edited);
+    host.origins.insert(BROKER_CONF.into(), FileOrigin::Edited);
     host.started_with.clear();
     site.assert_refused("", "maxMessageSize: 9999 -> (not set)");
     site.model

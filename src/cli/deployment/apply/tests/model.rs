@@ -7,7 +7,9 @@ use quorumlog_raft::{NodeName, Role};
 use serde_json::json;
 
 use crate::client::RequestError;
-use crate::deployment::apply::machines::{Change, Fact, Host, HostError, Machines, Origin, Script};
+use crate::deployment::apply::machines::{
+    Change, Fact, FileOrigin, Host, HostError, Machines, Script,
+};
 use crate::deployment::description::host_of;
 use crate::deployment::files::{ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles};
 use quorumlog::broker::placement::rules::may_stop;
@@ -155,7 +157,7 @@ impl Model {
                 host.facts.insert(Fact::HasAdminFile);
             } else {
                 host.files.insert(file.clone(), text.clone());
-                host.origins.insert(file.clone(), Origin::Recorded);
+                host.origins.insert(file.clone(), FileOrigin::Recorded);
             }
         }
     }
