@@ -3,6 +3,7 @@
 use super::accounts::AccountOptions;
 use super::broker::takes_sends;
 use super::context::Context;
+use super::cutover::Awaited;
 use super::error::MoveError;
 use super::keys::{self, Standstill};
 use super::pin::QueueList;
@@ -68,7 +69,8 @@ impl Addition {
             .accounts
             .copy_to(&context.leader(&self.target).await?)
             .await?;
-        self.spread(context).await?.run(&[], &standstill).await?;
+        let mut spread = self.spread(context).await?;
+        spread.run(Awaited::Opened, &standstill).await?;
         standstill.end().await
     }
 }

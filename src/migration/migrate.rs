@@ -5,14 +5,16 @@
 //! the brokers get `brokerPermission=4`, which lasts.
 //!
 //! An ordered move omits the first step, which would only prolong the pause of its topics.
+//! [`Cutover`] decides the order of the steps.
 
 use std::slice;
 use std::time::Duration;
 
-use super::accounts::AccountOptions;
+use super::accounts::{AccountOptions, Accounts};
 use super::broker::Broker;
 use super::consumers::{Ask, Connections};
 use super::context::{Context, hosts};
+use super::cutover::{Awaited, Cutover, CutoverStep};
 use super::error::MoveError;
 use super::groups::routed_topics;
 use super::handover::HandoverStep;
@@ -62,14 +64,19 @@ impl Migration<'_> {
         spread
     }
 
-    fn ordered_move(&self, is_undo: bool) -> Option<OrderedMove<'_>> {
-        (!self.ordered.is_empty()).then(|| OrderedMove {
+    fn handover(&self, is_undo: bool) -> OrderedMove<'_> {
+        OrderedMove {
             context: self.context,
             from: &self.from,
             into: &self.into,
             topics: &self.ordered,
             is_undo,
-        })
+        }
+    }
+
+    /// Returns the handover, if there are ordered topics.
+    fn ordered_move(&self, is_undo: bool) -> Option<OrderedMove<'_>> {
+        (!self.ordered.is_empty()).then(|| self.handover(is_undo))
     }
 
     /// Completes the pause of an interrupted ordered move. The checks of the plan passed before the
@@ -162,56 +169,69 @@ impl Migration<'_> {
     ///
     /// Fails if a request fails, or if a step would lose or reorder messages.
     pub async fn run(&self, preview: &Preview) -> Result<DrainReport, MoveError> {
-        let Migration {
-            context,
-            from,
-            into,
-            ..
-        } = self;
+        let Migration { context, from, .. } = self;
         let ordered = self.ordered_move(false);
-        let awaited: &[String] = match &ordered {
-            Some(ordered) if !ordered.has_begun().await? => &self.ordered,
-            _ => &[],
+        let mut cutover = match &ordered {
+            Some(ordered) => Cutover::ordered(ordered.has_begun().await?),
+            None => Cutover::plain(preview.has_begun),
         };
         let standstill = Standstill::begin(context).await?;
-        preview
-            .accounts
-            .copy_to(&context.leader(into).await?)
-            .await?;
         let mut spread = self.spread();
-        Box::pin(spread.run(awaited, &standstill)).await?;
-        context.step(format!("{into} takes sends."));
-        if let Some(ordered) = &ordered {
-            if !awaited.is_empty() {
-                ordered.run_until(HandoverStep::Close).await?;
-                self.check_lag().await?;
-                // Topics and producers may have appeared during the waits.
-                Box::pin(spread.run(&[], &standstill)).await?;
-                ordered.check().await?;
-                self.check_send_backs().await?;
+        loop {
+            let step = cutover.next_step();
+            if step == CutoverStep::Done {
+                break;
             }
-            ordered.run_until(HandoverStep::Done).await?;
-        } else if !preview.has_begun {
-            let wipe = Request::new(code::WIPE_WRITE_PERM_OF_BROKER).with("brokerName", from);
-            for server in context.all_name_servers().await? {
-                server.call(&wipe).await?;
-            }
-            context
-                .wait_for_clients(&format!("The routes no longer offer {from} for sends"))
-                .await;
-            // A topic from this wait would otherwise have no write queue in either group.
-            Box::pin(spread.run(&[], &standstill)).await?;
+            Box::pin(self.take_step(step, &preview.accounts, &mut spread, &standstill)).await?;
+            cutover.complete(step);
         }
-        // Consumers may have connected in the meantime.
-        self.check_send_backs().await?;
-        context.permit(from, PERM_READ).await?;
-        // Clients may have created topics and groups until now.
-        Box::pin(spread.run(&[], &standstill)).await?;
         standstill.end().await?;
         context.step(format!(
             "{from} has brokerPermission=4. Waiting until it has drained."
         ));
         Watch::new(context, from).run(ordered.as_ref()).await
+    }
+
+    async fn take_step(
+        &self,
+        step: CutoverStep,
+        accounts: &Accounts,
+        spread: &mut Spread<'_>,
+        standstill: &Standstill<'_>,
+    ) -> Result<(), MoveError> {
+        let context = self.context;
+        let handover = self.handover(false);
+        match step {
+            CutoverStep::CopyAccounts => accounts.copy_to(&context.leader(&self.into).await?).await,
+            CutoverStep::Open(awaited) => {
+                spread.run(awaited, standstill).await?;
+                context.step(format!("{} takes sends.", self.into));
+                Ok(())
+            }
+            CutoverStep::CatchUp => spread.run(Awaited::Opened, standstill).await,
+            CutoverStep::WithdrawRoutes => self.withdraw_routes().await,
+            CutoverStep::PrepareHandover => {
+                handover.run_until(HandoverStep::Close).await?;
+                self.check_lag().await
+            }
+            CutoverStep::CheckHandover => handover.check().await,
+            CutoverStep::CheckSendBacks => self.check_send_backs().await,
+            CutoverStep::HandOver => handover.run_until(HandoverStep::Done).await,
+            CutoverStep::MakeReadOnly => context.permit(&self.from, PERM_READ).await,
+            CutoverStep::Done => Ok(()),
+        }
+    }
+
+    async fn withdraw_routes(&self) -> Result<(), MoveError> {
+        let Migration { context, from, .. } = self;
+        let wipe = Request::new(code::WIPE_WRITE_PERM_OF_BROKER).with("brokerName", from);
+        for server in context.all_name_servers().await? {
+            server.call(&wipe).await?;
+        }
+        context
+            .wait_for_clients(&format!("The routes no longer offer {from} for sends"))
+            .await;
+        Ok(())
     }
 
     /// Lets the old group accept sends again. The other groups keep their messages.

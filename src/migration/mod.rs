@@ -10,7 +10,7 @@
 //! ordered            hands an ordered topic over while its producers run
 //! watch              waits until a group is safe to stop
 //! census, survey     read the state of the consumers and of the servers
-//! evidence, pending, handover, pin, differences    the decisions, without I/O
+//! cutover, evidence, pending, handover, pin, differences    the decisions, without I/O
 //! ```
 
 mod accounts;
@@ -19,6 +19,7 @@ mod broker;
 mod census;
 mod consumers;
 mod context;
+mod cutover;
 pub mod differences;
 mod error;
 mod evidence;

@@ -19,6 +19,7 @@ use super::backlog::{Backlog, groups_of};
 use super::census::Census;
 use super::consumers::Ask;
 use super::context::{Context, Event};
+use super::cutover::Awaited;
 use super::error::MoveError;
 use super::evidence::Presence;
 use super::keys::{self, Standstill};
@@ -158,15 +159,18 @@ impl<'a> Spread<'a> {
         closed
     }
 
-    /// Takes steps 2 to 5. The consumers must also find the queues of `also`.
+    /// Takes steps 2 to 5.
     pub async fn run(
         &mut self,
-        also: &[String],
+        scope: Awaited,
         standstill: &Standstill<'_>,
     ) -> Result<(), MoveError> {
         let context = self.context;
         let mut copied = Box::pin(self.copy(Ask::Broadcasters)).await?;
-        let mut awaited = [&keys::names(&copied.closed), also].concat();
+        let mut awaited = keys::names(&copied.closed);
+        if scope == Awaited::OpenedAndHandedOver {
+            awaited.extend_from_slice(self.handed_over);
+        }
         for _ in 0..WAITS_MAX {
             if awaited.is_empty() {
                 break;
