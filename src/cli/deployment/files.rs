@@ -1,4 +1,4 @@
-//! Renders the files of a deployment. The examples in `conf` are the templates, so that a
+//! Renders the files of a deployment. Some examples in `conf` are the templates, so that a
 //! deployment gets the settings that the tests of those files cover.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,27 +9,23 @@ use serde_json::json;
 use super::description::Backup;
 use super::folder::{Folder, HOSTS};
 use super::nodes::{Group, Node};
+use super::template::{Example, fill};
 use crate::secure::{CA_CERTIFICATE, CLIENT, Content, Entries, NODE, tls_settings};
 
 const KEEPALIVED: &str = include_str!("../../../conf/keepalived.conf");
 const KEEPALIVED_RESTART: &str = include_str!("../../../conf/keepalived-restart.conf");
-const DRILLS: &str = include_str!("../../../conf/drill-group.conf");
 const ALERTS: &str = include_str!("../../../conf/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../conf/grafana.json");
 const DEPLOY: &str = "#!/bin/sh\nexec quorumlog apply \"$(dirname \"$0\")\" \"$@\"\n";
 const INSTALL: &str = include_str!("templates/install");
+const DRILL_NODE: &str = include_str!("templates/drill-node.conf");
 const PROMETHEUS: &str = include_str!("templates/prometheus.yml");
 const PROMETHEUS_ADDRESS: &str = include_str!("templates/prometheus-address.yml");
 const PROMETHEUS_LOGIN: &str = include_str!("templates/prometheus-login.yml");
 const BACKUP_ALERT: &str = include_str!("templates/backup-alert.yml");
-const BACKUP_FILES: [(&str, &str); 3] = [
-    ("backup/run", include_str!("templates/backup")),
-    (
-        "backup/quorumlog-backup.service",
-        include_str!("templates/backup.service"),
-    ),
-    (BACKUP_TIMER, include_str!("templates/backup.timer")),
-];
+const BACKUP_SCRIPT: &str = include_str!("templates/backup");
+const BACKUP_SERVICE: &str = include_str!("templates/backup.service");
+const BACKUP_SCHEDULE: &str = include_str!("templates/backup.timer");
 
 pub(super) const BROKER_CONF: &str = "broker.conf";
 pub(super) const KEEPALIVED_CONF: &str = "keepalived.conf";
@@ -103,9 +99,8 @@ pub(super) fn render(folder: &Folder, groups: &[Group]) -> Entries {
 }
 
 pub(super) fn install_script(host: &str, needs_import: bool) -> String {
-    INSTALL
-        .replace("@HOST@", host)
-        .replace("@NEEDS_IMPORT@", &needs_import.to_string())
+    let needs_import = needs_import.to_string();
+    fill(INSTALL, &[("HOST", host), ("NEEDS_IMPORT", &needs_import)])
 }
 
 pub(super) fn host_files(folder: &Folder, group: &Group, node: &Node) -> HostFiles {
@@ -131,65 +126,86 @@ pub(super) fn host_files(folder: &Folder, group: &Group, node: &Node) -> HostFil
         .as_ref()
         .filter(|backup| backup.node == node.id)
     {
-        files.extend(
-            BACKUP_FILES.map(|(name, text)| (name.into(), with_backup(text, backup, node))),
-        );
+        files.extend(backup_files(backup, node));
     }
     files
 }
 
 /// Leaves `$INTERFACE` to the install script, because only the host knows the name.
 fn keepalived(group: &Group, node: &Node, address: &str) -> String {
-    let mut text = with_value(KEEPALIVED, "$GROUP_ADDRESS=", address);
-    text = with_value(&text, "$OWN_ADDRESS=", &node.host);
-    text = with_value(&text, "$OWN_ID=", &node.id);
-    text = with_value(&text, "$HTTP_PORT=", &node.http_port.to_string());
     let mut urls = Vec::new();
-    let mut variables = String::new();
-    let mut unicast = String::new();
+    let mut variables = Vec::new();
+    let mut unicast = Vec::new();
     for (number, peer) in (1..).zip(group.nodes.iter().filter(|peer| peer.id != node.id)) {
         urls.push(format!("${{PEER_{number}}}:${{PEER_PATH}}"));
-        variables += &format!("$PEER_{number}={}\n", peer.host);
-        unicast += &format!("        $PEER_{number} min_ttl 255\n");
+        variables.push(format!("$PEER_{number}={}", peer.host));
+        unicast.push(format!("        $PEER_{number} min_ttl 255"));
     }
-    text = with_value(&text, "$PEER_URLS=", &urls.join(" "))
-        .replace("$PEER_1=10.0.0.2\n$PEER_2=10.0.0.3\n", &variables)
-        .replace(
-            "        $PEER_1 min_ttl 255\n        $PEER_2 min_ttl 255\n",
-            &unicast,
-        );
     // The last byte of the address distinguishes the groups of a subnet. VRRP reserves 0.
     let router = address.rsplit('.').next().filter(|byte| *byte != "0");
-    with_value(&text, "    virtual_router_id ", router.unwrap_or("255"))
+
+    let mut file = Example::new(KEEPALIVED);
+    file.set("$GROUP_ADDRESS=", address);
+    file.set("$OWN_ADDRESS=", &node.host);
+    file.set("$OWN_ID=", &node.id);
+    file.set("$HTTP_PORT=", &node.http_port.to_string());
+    file.set("$PEER_URLS=", &urls.join(" "));
+    file.set("    virtual_router_id ", router.unwrap_or("255"));
+    file.remove("$PEER_2=");
+    file.replace("$PEER_1=", variables);
+    file.remove("        $PEER_2 ");
+    file.replace("        $PEER_1 ", unicast);
+    file.text()
 }
 
 fn http_address(node: &Node) -> String {
     format!("{}:{}", node.config.broker_host, node.http_port)
 }
 
-fn with_backup(template: &str, backup: &Backup, node: &Node) -> String {
-    template
-        .replace("@NAME@", &node.config.broker_name)
-        .replace("@HTTP@", &http_address(node))
-        .replace("@DIRECTORY@", &backup.directory)
-        .replace("@SCHEDULE@", &backup.schedule)
-        .replace("@KEEP@", &backup.keep.to_string())
-        .replace("@HOURS@", &backup.alert_after_hours.to_string())
+fn backup_files(backup: &Backup, node: &Node) -> HostFiles {
+    let script = fill(
+        BACKUP_SCRIPT,
+        &[
+            ("NAME", &node.config.broker_name),
+            ("HTTP", &http_address(node)),
+            ("DIRECTORY", &backup.directory),
+            ("KEEP", &backup.keep.to_string()),
+        ],
+    );
+    let service = fill(BACKUP_SERVICE, &[("DIRECTORY", &backup.directory)]);
+    let timer = fill(BACKUP_SCHEDULE, &[("SCHEDULE", &backup.schedule)]);
+    HostFiles::from([
+        ("backup/run".into(), script),
+        ("backup/quorumlog-backup.service".into(), service),
+        (BACKUP_TIMER.into(), timer),
+    ])
 }
 
 fn backup_alerts(groups: &[Group]) -> String {
     let alert = |group: &Group| {
         let backup = group.description.backup.as_ref()?;
         let node = group.nodes.iter().find(|node| node.id == backup.node)?;
-        Some(with_backup(BACKUP_ALERT, backup, node))
+        Some(fill(
+            BACKUP_ALERT,
+            &[
+                ("NAME", &node.config.broker_name),
+                ("HTTP", &http_address(node)),
+                ("HOURS", &backup.alert_after_hours.to_string()),
+            ],
+        ))
     };
     groups.iter().filter_map(alert).collect()
 }
 
-/// Returns the admin's client file, with the present path of the folder.
+/// Returns the admin's client file, with the present path of the folder. The operator may have
+/// removed that setting.
 pub(super) fn client(folder: &Folder) -> String {
-    let ca = format!("{}/{CA_CERTIFICATE}", folder.dir);
-    with_value(folder.text(CLIENT), "tls.client.trustCertPath=", &ca)
+    const KEY: &str = "tls.client.trustCertPath=";
+    let updated = |line: &str| match line.starts_with(KEY) {
+        true => format!("{KEY}{}/{CA_CERTIFICATE}\n", folder.dir),
+        false => format!("{line}\n"),
+    };
+    folder.text(CLIENT).lines().map(updated).collect()
 }
 
 fn admin_env(folder: &Folder, first: &Group) -> String {
@@ -238,15 +254,11 @@ fn application(folder: &Folder, first: &Group) -> String {
     text
 }
 
-/// Repeats the commands of the example's first node for each data node.
+/// Returns the file for `quorumlog drill --on`, with the commands for each data node.
 fn drills(group: &Group, first: &Group) -> String {
     let mut text =
         "# Rendered from cluster.yaml, for `quorumlog drill KIND --on FILE`.\n".to_string();
     text += &format!("\nnamesrvAddr = {}\n", application_name_servers(first));
-    let example = DRILLS.lines().filter_map(|line| line.strip_prefix("n0."));
-    let commands: Vec<_> = example
-        .filter(|line| !line.starts_with("address"))
-        .collect();
     let peers = group
         .nodes
         .iter()
@@ -258,11 +270,8 @@ fn drills(group: &Group, first: &Group) -> String {
     } in group.data_nodes()
     {
         let name = config.node_name();
-        text += &format!("\n{name}.address = {}\n", config.address());
-        for command in &commands {
-            let command = command.replace("40911", &ports).replace("broker0", host);
-            text += &format!("{name}.{command}\n");
-        }
+        text.push('\n');
+        text += &drill_commands(name, &config.address(), host, &ports);
         // Of two lines with the same name, the drill takes the later.
         for (verb, command) in &group.description.drills {
             let command = command.trim().replace("{id}", id).replace("{host}", host);
@@ -272,13 +281,25 @@ fn drills(group: &Group, first: &Group) -> String {
     text
 }
 
+fn drill_commands(name: &str, address: &str, host: &str, peer_ports: &str) -> String {
+    fill(
+        DRILL_NODE,
+        &[
+            ("NAME", name),
+            ("ADDRESS", address),
+            ("HOST", host),
+            ("PEER_PORTS", peer_ports),
+        ],
+    )
+}
+
 fn prometheus(groups: &[Group]) -> String {
     let nodes = groups.iter().flat_map(|group| &group.nodes);
     // A witness has no users, so it would reject every login.
     let scraped =
         nodes.filter(|node| !(node.config.is_witness && node.config.security.auth.authenticates));
     let targets: Vec<_> = scraped.map(http_address).collect();
-    let mut text = PROMETHEUS.replace("@TARGETS@", &json!(targets).to_string());
+    let mut text = fill(PROMETHEUS, &[("TARGETS", &json!(targets).to_string())]);
     if groups[0].first_data_node().is_secured {
         text += PROMETHEUS_LOGIN;
     }
@@ -287,22 +308,8 @@ fn prometheus(groups: &[Group]) -> String {
         .flat_map(|group| &group.first_data_node().config.group_address)
         .collect();
     if !addresses.is_empty() {
-        text += &PROMETHEUS_ADDRESS.replace("@TARGETS@", &json!(addresses).to_string());
-    }
-    text
-}
-
-/// Replaces the rest of each line that starts with `prefix`.
-fn with_value(template: &str, prefix: &str, value: &str) -> String {
-    let replacement = format!("{prefix}{value}");
-    let mut text = String::new();
-    for line in template.lines() {
-        text += if line.starts_with(prefix) {
-            replacement.as_str()
-        } else {
-            line
-        };
-        text.push('\n');
+        let targets = json!(addresses).to_string();
+        text += &fill(PROMETHEUS_ADDRESS, &[("TARGETS", &targets)]);
     }
     text
 }
@@ -314,4 +321,16 @@ pub(super) fn quoted(text: &str) -> String {
         .quote(text)
         .expect("only NUL can be rejected")
         .into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_example_for_drills_has_the_commands_of_a_deployment() {
+        let example = include_str!("../../../conf/drill-group.conf");
+        let commands = drill_commands("n0", "10.0.0.1:10911", "broker0", "40911");
+        assert!(example.contains(&format!("\n\n{commands}\n")), "{commands}");
+    }
 }

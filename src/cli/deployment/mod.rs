@@ -1,7 +1,7 @@
 //! One description of a cluster, the files that follow from it, and their installation.
 //!
 //! - `description` is the file that an operator edits, and `folder` is the directory around it.
-//! - `nodes`, `checks` and `files` render everything else from those two.
+//! - `nodes`, `checks` and `files` render everything else from those two, with `template`.
 //! - [`init`] writes a new folder, and `convert` adds a description to a folder of version 1.0.0.
 //! - [`apply`] makes the machines match the description.
 
@@ -15,3 +15,4 @@ mod files;
 mod folder;
 pub(crate) mod init;
 mod nodes;
+mod template;

@@ -7,6 +7,7 @@ use super::description::{GroupDescription, bracketed};
 use super::draft::{Draft, SECURITY_DIR, properties};
 use super::error::FolderError;
 use super::folder::{Folder, SECRET_KEYS};
+use super::template::fill;
 use quorumlog::config::{BrokerRole, Config, security_dir};
 
 pub(super) const TEMPLATE: &str = include_str!("templates/broker.conf");
@@ -104,11 +105,15 @@ fn draft(folder: &Folder, group: &GroupDescription, id: &str) -> Result<Draft, F
         Some(path) => Draft::new(path, folder.text(path))?,
         None => Draft {
             origin: format!("hosts/{}/broker.conf", node.host),
-            text: TEMPLATE
-                .replace("@HOST@", &node.host)
-                .replace("@PEERS@", &group.peers())
-                .replace("@ID@", id)
-                .replace("@NAME@", &group.name),
+            text: fill(
+                TEMPLATE,
+                &[
+                    ("HOST", &node.host),
+                    ("PEERS", &group.peers()),
+                    ("ID", id),
+                    ("NAME", &group.name),
+                ],
+            ),
         },
     };
     let mut derived = vec![

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use super::args::InitArgs;
 use super::{ADMIN_MACHINES, CLIENTS_WITHOUT_TLS, Created, create};
 use crate::deployment::error::FolderError;
+use crate::deployment::template::Example;
 use quorumlog::config::{ClientConfig, Config, TlsMode, raw_properties};
 use quorumlog::tls::certificate_covers;
 
@@ -322,4 +323,16 @@ fn a_second_run_overwrites_nothing() {
     assert!(error.contains("is not empty"), "{error}");
     assert_eq!(workspace.read("ca.key"), key);
     assert_eq!(fs::read_dir(workspace.0.path()).unwrap().count(), 4);
+}
+
+#[test]
+fn the_addresses_of_the_example_for_keepalived_reproduce_it() {
+    let workspace = Workspace::new("");
+    let words = "10.0.0.1 10.0.0.2 10.0.0.3 --group-address 10.0.0.10";
+    workspace.init(words).unwrap();
+    let mut expected = Example::new(include_str!("../../../../conf/keepalived.conf"));
+    expected.set("$OWN_ID=", "n0");
+    expected.set("    virtual_router_id ", "10");
+    let rendered = workspace.read("hosts/10.0.0.1/keepalived.conf");
+    assert_eq!(rendered, expected.text());
 }
