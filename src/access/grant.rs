@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use super::policy::{Actions, Kind};
 use super::users::User;
 use crate::protocol::names;
+use crate::protocol::remarks::NO_RIGHT;
 
 /// A user lacks a right. The text follows RocketMQ's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "User:{user} has no permission to access {resource} from {ip}: the request needs {}",
+    "User:{user} {NO_RIGHT} to access {resource} from {ip}: the request needs {}",
     actions.names().join(" or ")
 )]
 pub struct Denied {

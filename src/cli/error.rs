@@ -18,6 +18,8 @@ pub struct CliError {
 /// The kinds of errors. Among several errors, the first kind in this order sets the exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
+    /// The command has failed, because the user lacks a right.
+    Denied,
     Failed,
     /// The result is unknown, because a broker group could not respond.
     Unknown,
@@ -38,6 +40,14 @@ impl CliError {
         CliError::new(error.to_string())
     }
 
+    /// Creates the error of a request for which the user lacks a right.
+    pub(super) fn denied(text: String) -> CliError {
+        CliError {
+            text,
+            kind: Kind::Denied,
+        }
+    }
+
     /// Creates the error of a request to which a broker group could not respond.
     pub(super) fn unknown(text: impl ToString) -> CliError {
         CliError {
@@ -56,7 +66,12 @@ impl CliError {
 
     /// Returns whether the cause is the state of a broker group, so that a repetition can succeed.
     pub(super) fn is_temporary(&self) -> bool {
-        self.kind != Kind::Failed
+        matches!(self.kind, Kind::Unknown | Kind::Refused)
+    }
+
+    /// Returns whether the user lacks a right. Of joined errors, one such error suffices.
+    pub(super) fn is_denied(&self) -> bool {
+        self.kind == Kind::Denied
     }
 
     /// Keeps the message, and makes the result unknown.

@@ -12,12 +12,11 @@ use super::error::ClientError;
 use super::exchange::Request;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::message::Record;
+use crate::protocol::remarks::RemarkCause;
 
 /// The bit of a pull's `sysFlag` that indicates a `subscription` field.
 const PULL_HAS_SUBSCRIPTION: i32 = 1 << 2;
-/// RocketMQ's remark for a request of its runtime info before it has sampled its throughput. The
-/// first sample is due 1 s after its start.
-const NO_SAMPLE: &str = "java.util.NoSuchElementException";
+/// The time limit for the wait that follows [`RemarkCause::NoSample`].
 const FIRST_SAMPLE_WAIT: Duration = Duration::from_secs(5);
 /// The number of messages that a query requests. Brokers return no more by default.
 const QUERY_MESSAGES_MAX: usize = 64;
@@ -181,9 +180,7 @@ impl Connection {
     pub async fn view_message(&self, position: u64) -> Result<Option<StoredMessage>, ClientError> {
         let request = Request::new(code::VIEW_MESSAGE_BY_ID).with("offset", position as i64);
         let reply = self.request(&request).await?;
-        // RocketMQ has no response code for a missing message; only the remark identifies the case.
-        if reply.code == response::SYSTEM_ERROR && reply.remark.starts_with("can not find message")
-        {
+        if RemarkCause::of(reply.code, &reply.remark) == Some(RemarkCause::NoMessage) {
             return Ok(None);
         }
         Ok(StoredMessage::decode_all(reply.success()?.body)?.pop())
@@ -223,8 +220,9 @@ impl Connection {
         let deadline = Instant::now() + FIRST_SAMPLE_WAIT;
         loop {
             match self.call(&request).await {
-                Err(ClientError::Code { remark, .. })
-                    if remark.starts_with(NO_SAMPLE) && Instant::now() < deadline =>
+                Err(error)
+                    if error.remark_cause() == Some(RemarkCause::NoSample)
+                        && Instant::now() < deadline =>
                 {
                     sleep(Duration::from_millis(200)).await;
                 }

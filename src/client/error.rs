@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use quorumlog_raft::env::HANDSHAKE_FAILED;
 
+use crate::protocol::remarks::RemarkCause;
+
 /// The reason why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
@@ -44,6 +46,14 @@ impl ClientError {
     pub fn code(&self) -> Option<i32> {
         match self {
             ClientError::Code { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+
+    /// Returns the cause of a rejection, if it is a cause that only the remark identifies.
+    pub fn remark_cause(&self) -> Option<RemarkCause> {
+        match self {
+            ClientError::Code { code, remark } => RemarkCause::of(*code, remark),
             _ => None,
         }
     }

@@ -21,9 +21,10 @@ use super::context::Context;
 use super::error::MoveError;
 use crate::access::wire::{self, AclInfo, UserInfo};
 use crate::access::{Credentials, User, password};
-use crate::client::{ClientError, Connector, Request};
+use crate::client::{Connector, Request};
 use crate::protocol::body;
 use crate::protocol::codes::{request as code, response};
+use crate::protocol::remarks::RemarkCause;
 
 /// The operator's choices about accounts.
 #[derive(Default)]
@@ -210,10 +211,9 @@ async fn rejects_password(context: &Context, new: &Broker, user: &User) -> Resul
     let request = Request::new(code::AUTH_GET_USER).with("username", &user.name);
     match connector.call(&new.address, &request).await {
         // A user that only lacks the right for this request has logged in.
-        Err(ClientError::Code {
-            code: response::NO_PERMISSION,
-            remark,
-        }) => Ok(remark.starts_with("authentication failed")),
+        Err(error) if error.code() == Some(response::NO_PERMISSION) => {
+            Ok(error.remark_cause() == Some(RemarkCause::LoginFailed))
+        }
         reply => reply.map(|_| false).map_err(MoveError::at(&new.address)),
     }
 }

@@ -15,6 +15,7 @@ pub mod names;
 pub mod permission;
 pub mod pop;
 pub mod recall;
+pub mod remarks;
 pub mod request;
 pub mod sql;
 pub(crate) mod unsupported;

@@ -20,6 +20,7 @@ use crate::protocol::codes::response;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Reply};
 use crate::protocol::message::Record;
 use crate::protocol::names::is_pending_topic;
+use crate::protocol::remarks::MESSAGE_MISSING;
 use crate::protocol::request::QueryMessage;
 use crate::store::{KeyKind, KeyQuery, KeySearch, ReadLimits, Store};
 
@@ -152,7 +153,7 @@ pub async fn message_at(node: &Admin, request: &Request, offset: i64) -> Result<
     match found {
         Some(message) => Ok(message),
         None => {
-            let remark = format!("can not find message by the offset, {offset}");
+            let remark = format!("{MESSAGE_MISSING} by the offset, {offset}");
             Err((response::SYSTEM_ERROR, remark).into())
         }
     }

@@ -16,6 +16,7 @@ use quorumlog::protocol::body::stats::{Progress, QueueEnds};
 use quorumlog::protocol::body::{MessageQueue, TopicSettings};
 use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::names;
+use quorumlog::protocol::remarks::RemarkCause;
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The request timeout. It exceeds the time for which a node waits for a leader.
@@ -91,18 +92,24 @@ impl Broker {
     ) -> Result<T, CliError> {
         self.runtime
             .block_on(call(&self.connection))
-            .map_err(|error| match error {
-                ClientError::Code { remark, .. } if remark.starts_with("authentication failed") => {
+            .map_err(|error| self.explain(error))
+    }
+
+    fn explain(&self, error: ClientError) -> CliError {
+        let cause = error.remark_cause();
+        match error {
+            ClientError::Code { remark, .. } if !remark.starts_with('[') => match cause {
+                Some(RemarkCause::LoginFailed) => {
                     CliError::new(format!("{remark}. {}", client::CREDENTIALS_HINT))
                 }
-                ClientError::Code { remark, .. } if !remark.starts_with('[') => {
-                    CliError::new(remark)
-                }
-                error if error.is_refusal() && self.purpose == Purpose::Change => {
-                    CliError::refused(self.describe(&error))
-                }
-                error => CliError::unknown(self.describe(&error)),
-            })
+                Some(RemarkCause::NoRight) => CliError::denied(remark),
+                _ => CliError::new(remark),
+            },
+            error if error.is_refusal() && self.purpose == Purpose::Change => {
+                CliError::refused(self.describe(&error))
+            }
+            error => CliError::unknown(self.describe(&error)),
+        }
     }
 
     fn describe(&self, error: &ClientError) -> String {

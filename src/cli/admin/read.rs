@@ -93,15 +93,15 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(TOOLS_GROUP));
     names::check_group(group).map_err(CliError::of)?;
     let with_remedy = |text: &str| {
-        if !text.contains("has no permission") {
-            return text.to_string();
-        }
         format!(
             "{text}. This command needs Sub and Get on Topic:{topic} and on Group:{group}. Name \
              another group with --group, or grant the rights with `quorumlog acl allow`"
         )
     };
-    read_in_sessions(args).map_err(|error| error.reworded(with_remedy))
+    read_in_sessions(args).map_err(|error| match error.is_denied() {
+        true => error.reworded(with_remedy),
+        false => error,
+    })
 }
 
 fn read_in_sessions(args: &ReadArgs) -> Result<(), CliError> {

@@ -19,10 +19,14 @@ use crate::access::{Denied, Grant, Secret, User, Users};
 use crate::api::{Caller, Cause, Login, Refusal};
 use crate::config::AuthConfig;
 use crate::limits::ClaimedIdentity;
+use crate::protocol::remarks::LOGIN_FAILED;
 
-/// The remark for every failed login. It does not reveal whether the user exists.
-const LOGIN_FAILED: &str =
-    "authentication failed: check the accessKey and the secretKey, and that the user is enabled";
+/// Returns the refusal of every failed login. It does not reveal whether the user exists.
+fn login_failed() -> Refusal {
+    Cause::Denied.refusal(format!(
+        "{LOGIN_FAILED}: check the accessKey and the secretKey, and that the user is enabled"
+    ))
+}
 
 /// How much this node knows about the users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +131,7 @@ impl Authorizer {
             user.and_then(|user| user.login).filter(|_| is_proved),
             knowledge,
         ) {
-            (None, Knowledge::Current) => Err(Cause::Denied.refusal(LOGIN_FAILED)),
+            (None, Knowledge::Current) => Err(login_failed()),
             (None, _) | (_, Knowledge::Loading) => Err(Refusal::NoQuorum(
                 "this node cannot verify the credentials until it has caught up with a leader"
                     .into(),
@@ -167,7 +171,7 @@ impl Authorizer {
             Login::Exempt => Ok(()),
             login => self
                 .user(login, check)
-                .unwrap_or_else(|| Err(Cause::Denied.refusal(LOGIN_FAILED))),
+                .unwrap_or_else(|| Err(login_failed())),
         }
     }
 }

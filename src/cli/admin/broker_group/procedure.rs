@@ -11,6 +11,7 @@ use crate::{CliError, client};
 use quorumlog::migration::{
     AccountOptions, Backlog, Context, DrainReport, Event, MoveError, Preview,
 };
+use quorumlog::protocol::remarks::RemarkCause;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Servers {
@@ -179,11 +180,22 @@ pub(super) fn perform<T>(part: impl Future<Output = Result<T, MoveError>>) -> Re
         .map_err(CliError::of)?
         .map_err(|error| match error.to_string() {
             text if error.is_unknown() => CliError::unknown(text),
-            text if text.contains("authentication failed") => {
+            text if has_failed_login(&error) => {
                 CliError::new(format!("{text}. {}", client::CREDENTIALS_HINT))
             }
             text => CliError::new(text),
         })
+}
+
+fn has_failed_login(error: &MoveError) -> bool {
+    match error {
+        MoveError::Request { source, .. } => {
+            source.remark_cause() == Some(RemarkCause::LoginFailed)
+        }
+        MoveError::HiddenAccounts(cause) | MoveError::Paused(cause) => has_failed_login(cause),
+        MoveError::Several(errors) => errors.iter().any(has_failed_login),
+        _ => false,
+    }
 }
 
 pub(super) fn describe(preview: &Preview) -> String {
