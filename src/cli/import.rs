@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quorumlog_raft::env::Env;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::admin::output::{self, counted};
@@ -44,6 +45,16 @@ pub(crate) struct ImportArgs {
     json: bool,
 }
 
+/// The output of `import`.
+#[derive(Serialize)]
+struct ImportOutput<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    imported: bool,
+    warnings: &'a [String],
+    obstacles: Vec<String>,
+}
+
 pub(crate) fn run(args: &ImportArgs) -> CliResult {
     let config = load(&args.config)?;
     let import = Import {
@@ -73,14 +84,14 @@ pub(crate) fn run(args: &ImportArgs) -> CliResult {
         ))),
     };
     let text = text(&report, &findings) + outcome.as_deref().unwrap_or_default();
-    let mut json = serde_json::to_value(&report).map_err(CliError::of)?;
-    json["imported"] = json!(outcome.is_ok() && !args.dry_run);
-    json["warnings"] = json!(findings.warnings);
-    json["obstacles"] = findings
-        .obstacles
-        .iter()
-        .map(|obstacle| obstacle.to_string())
-        .collect();
+    let json = ImportOutput {
+        report: &report,
+        imported: outcome.is_ok() && !args.dry_run,
+        warnings: &findings.warnings,
+        obstacles: findings.obstacles.iter().map(ToString::to_string).collect(),
+    };
+    // The report has paths, which have no JSON form unless they are UTF-8.
+    let json = serde_json::to_value(json).map_err(CliError::of)?;
     output::print(args.json, &json, &text)?;
     outcome.map(|_| ExitCode::SUCCESS)
 }

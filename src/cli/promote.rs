@@ -18,7 +18,7 @@ use quorumlog_raft::candidate_of;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::{Vote, identity_of, vote_of};
 use rustix::process::{Pid, kill_process};
-use serde_json::json;
+use serde::Serialize;
 use tempfile::NamedTempFile;
 use tokio::runtime::Builder;
 use tokio::time::{sleep, timeout};
@@ -64,6 +64,23 @@ fn time_limit(text: &str) -> Result<Duration, String> {
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The output of a dry run.
+#[derive(Serialize)]
+struct PromotionPlan<'a> {
+    master: &'a str,
+    broker: &'a str,
+    alone: bool,
+}
+
+/// The output of a completed promotion.
+#[derive(Serialize)]
+struct PromotionOutput<'a> {
+    #[serde(flatten)]
+    plan: PromotionPlan<'a>,
+    seconds: f64,
+    in_sync: Option<usize>,
+}
+
 pub(super) fn run(args: &PromoteArgs) -> CliResult {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
     let config = Config::load(&args.file, "", &Inspection(owner_of)).map_err(CliError::of)?;
@@ -91,13 +108,17 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
     let address = SocketAddr::from((config.broker_ip, config.listen_port)).to_string();
     runtime.block_on(find_promotable(&connector, &address, &args.file))?;
     let (master, name) = (config.address(), &config.broker_name);
-    let mut json = json!({"master": master, "broker": name, "alone": args.alone});
+    let plan = PromotionPlan {
+        master: &master,
+        broker: name,
+        alone: args.alone,
+    };
     let mut action = format!("restart {master} as the master of {name}");
     if args.alone {
         action += ", remove the unreachable replicas, and lose the messages that only they have";
     }
     let confirm = args.confirm.only_if(args.alone);
-    if !confirm.ask(args.format.json, &json, &action)? {
+    if !confirm.ask(args.format.json, &plan, &action)? {
         return Ok(ExitCode::SUCCESS);
     }
     let started = Instant::now();
@@ -111,8 +132,11 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
         text += "\nno slave is in sync yet. If the mode requires one, sends do not return SEND_OK \
                  until then (docs/guides/runbooks.md#accept-writes-without-a-slave)";
     }
-    json["seconds"] = json!(seconds);
-    json["in_sync"] = json!(report.in_sync);
+    let json = PromotionOutput {
+        plan,
+        seconds,
+        in_sync: report.in_sync,
+    };
     args.format.print(&json, &text)?;
     Ok(ExitCode::SUCCESS)
 }

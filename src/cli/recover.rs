@@ -2,6 +2,7 @@
 
 mod directories;
 mod freshness;
+mod json;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,9 +10,9 @@ use std::process::ExitCode;
 
 use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::{OfflineError, Purpose, Sources, TailChanges, TailChoice, Unchecked};
-use serde_json::{Value, json};
 use tokio::runtime::Builder;
 
+use self::json::{BackupOutput, IntactLog, LogOutput, NewGroup, RecoverOutput, SalvagedLog};
 use super::args::{Confirm, Format, ProgressLine};
 use super::error::{CliError, CliResult, runtime};
 use super::serve;
@@ -124,11 +125,7 @@ pub(super) fn backup(args: &BackupArgs) -> CliResult {
         &mut ProgressLine::of_log("copying"),
     )
     .map_err(failed)?;
-    let json = json!({
-        "backup": args.to.to_string_lossy(), "group": summary.log.identity.group,
-        "bytes": summary.log.bytes, "last_entry": summary.log.last.index,
-        "newest_message_ms": summary.newest_message_ms, "node_running": is_running,
-    });
+    let json = BackupOutput::of(&args.to, &summary, is_running);
     let age = freshness::age(summary.newest_message_ms, Env::real().clock.wall_ms());
     if is_running == Some(false) {
         eprintln!(
@@ -202,7 +199,7 @@ fn recover_node(args: &RecoverArgs, config: Config) -> CliResult {
     };
     let env = quorumlog::node::secured(Env::real(), &config);
     let env = env.map_err(CliError::of)?;
-    let Outcome { mut json, done } = match args.from.as_slice() {
+    let Outcome { log, done } = match args.from.as_slice() {
         [] if args.accept_loss => Err(CliError::new(
             "a salvage writes a new log. Move the damaged data directory to a safe place, and \
              pass its new path with --from",
@@ -213,7 +210,10 @@ fn recover_node(args: &RecoverArgs, config: Config) -> CliResult {
             "only a salvage combines directories. Pass one backup, or add --accept-loss",
         )),
     }?;
-    json["dry_run"] = done.is_none().into();
+    let json = RecoverOutput {
+        log,
+        dry_run: done.is_none(),
+    };
     let text = match done {
         Some(done) => format!("\n{done}. Start this node{others}."),
         None => "\ndry run: no data was changed".to_string(),
@@ -225,7 +225,7 @@ fn recover_node(args: &RecoverArgs, config: Config) -> CliResult {
 /// The result of a recovery or a salvage.
 struct Outcome {
     /// The end of the log and the known losses.
-    json: Value,
+    log: LogOutput,
     /// A description of the change, or `None` after a dry run.
     done: Option<String>,
 }
@@ -282,22 +282,22 @@ fn recover_intact(args: &RecoverArgs, config: &Config, env: &Env) -> Result<Outc
             summary.log.bytes.div_ceil(1 << 20)
         ));
     }
-    let mut json = json!({
-        "last_entry": summary.log.last.index, "newest_message_ms": summary.newest_message_ms,
-        "was_resyncing": summary.log.was_resyncing,
-        "unconfirmed_entries": changes.removed, "witness_entries": changes.added,
-    });
+    let mut intact = IntactLog::of(summary, changes);
     if args.confirm.dry_run {
-        return Ok(Outcome { json, done: None });
+        let log = LogOutput::Intact(intact);
+        return Ok(Outcome { log, done: None });
     }
     let Recovered { group, queues } = runtime
         .block_on(recovery.execute(&confirm(args)?, &mut ProgressLine::of_log("copying")))
         .map_err(unfinished)?;
-    json["group"] = json!(group);
-    json["queues"] = json!(queues.as_ref().ok());
     print_queues(&queues, args.format);
     let done = Some(format!("Recovered as the group {group}"));
-    Ok(Outcome { json, done })
+    intact.new_group = Some(NewGroup {
+        group,
+        queues: queues.ok(),
+    });
+    let log = LogOutput::Intact(intact);
+    Ok(Outcome { log, done })
 }
 
 /// Like [`recover_intact`], for damaged directories.
@@ -315,30 +315,14 @@ fn salvage(args: &RecoverArgs, config: Config, env: &Env) -> Result<Outcome, Cli
     ));
     let salvage = planned.map_err(failed)?;
     print_holes(salvage.report(), args.format);
-    let json = salvage_json(salvage.report());
+    let log = LogOutput::Salvaged(SalvagedLog::of(salvage.report()));
     if args.confirm.dry_run {
-        return Ok(Outcome { json, done: None });
+        return Ok(Outcome { log, done: None });
     }
     let executed = salvage.execute(&confirm(args)?, &mut progress());
     executed.map_err(unfinished)?;
     let done = Some("Salvaged into a new log".to_string());
-    Ok(Outcome { json, done })
-}
-
-fn salvage_json(report: &Report) -> Value {
-    let lost = report.holes.iter().map(|hole| {
-        json!({
-            "first_entry": hole.entries.start, "last_entry": hole.entries.end - 1,
-            "after_ms": hole.after_ms, "before_ms": hole.before_ms,
-        })
-    });
-    json!({
-        "last_entry": report.last.map(|last| last.index),
-        "newest_message_ms": report.newest_message_ms, "messages": report.messages,
-        "lost": lost.collect::<Value>(), "lacks_newest_segment": report.lacks_end,
-        "unproven_messages": report.unproven, "metadata_is_exact": report.is_exact,
-        "undeleted": report.undeleted,
-    })
+    Ok(Outcome { log, done })
 }
 
 /// Asks for confirmation, and returns the reason and the user for the audit record.

@@ -13,7 +13,7 @@ mod read;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use self::decide::{Account, ClusterNames, Listed, Obstacle};
 use super::broker::Broker;
@@ -61,6 +61,30 @@ pub struct Accounts {
     has_whitelists: bool,
     /// The connector for passwords. Its connections are encrypted.
     trusted: Option<Connector>,
+}
+
+/// The plan for the accounts as operators see it. It contains no password.
+#[derive(Serialize)]
+pub struct AccountsSummary<'a> {
+    /// One row for each user of the old group.
+    pub users: Vec<UserSummary<'a>>,
+    /// The addresses of the compared members of the old group.
+    pub members: &'a [String],
+    /// The key of access control in which the groups differ.
+    pub mismatch: Option<&'static str>,
+    /// All warnings in one line.
+    pub warning: Option<String>,
+}
+
+/// The plan for one user.
+#[derive(Serialize)]
+pub struct UserSummary<'a> {
+    user: &'a str,
+    plan: &'static str,
+    r#type: Option<String>,
+    status: Option<String>,
+    entries: Option<usize>,
+    notes: Vec<String>,
 }
 
 impl Accounts {
@@ -154,7 +178,7 @@ impl Accounts {
         Ok(())
     }
 
-    fn rows(&self) -> Vec<Value> {
+    fn rows(&self) -> Vec<UserSummary<'_>> {
         let mut rows = Vec::new();
         for (name, outcome) in &self.users {
             let (plan, account, notes) = match outcome {
@@ -165,26 +189,31 @@ impl Accounts {
             };
             let user = account.map(|account| &account.user);
             let info = user.map(UserInfo::of).unwrap_or_default();
-            rows.push(json!({
-                "user": name, "plan": plan, "type": info.user_type, "status": info.user_status,
-                "entries": user.map(|user| user.policies.0.len()), "notes": notes,
-            }));
+            rows.push(UserSummary {
+                user: name,
+                plan,
+                r#type: info.user_type,
+                status: info.user_status,
+                entries: user.map(|user| user.policies.0.len()),
+                notes,
+            });
         }
         rows
     }
 
-    /// Returns the plan, with the fields `users`, `members`, `mismatch` and `warning`. It contains
-    /// no password.
-    pub fn json(&self) -> Value {
+    /// Returns the plan for the output of a command.
+    pub fn summary(&self) -> AccountsSummary<'_> {
         let warning = self
             .warnings
             .iter()
             .cloned()
             .reduce(|all, next| format!("{all}; {next}"));
-        json!({
-            "users": self.rows(), "members": self.members, "mismatch": self.mismatch,
-            "warning": warning,
-        })
+        AccountsSummary {
+            users: self.rows(),
+            members: &self.members,
+            mismatch: self.mismatch,
+            warning,
+        }
     }
 }
 

@@ -39,7 +39,7 @@ mod survey;
 mod timers;
 mod watch;
 
-pub use self::accounts::{AccountOptions, Accounts};
+pub use self::accounts::{AccountOptions, Accounts, AccountsSummary, UserSummary};
 pub use self::backlog::{Backlog, Decisions};
 pub use self::context::{Context, Event, Timing};
 pub use self::error::MoveError;

@@ -4,7 +4,8 @@ pub(crate) mod user;
 
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use super::broker::Broker;
 use super::cluster::{Cluster, Common};
@@ -92,27 +93,36 @@ pub(crate) fn run(command: AclCommand) -> Result<(), CliError> {
     }
 }
 
+/// One entry of a policy.
+#[derive(Serialize)]
+struct EntryRow {
+    user: Option<String>,
+    policy: Option<String>,
+    resource: String,
+    decision: String,
+    actions: Vec<String>,
+    sources: Option<Vec<String>>,
+}
+
 /// Returns one row for each entry.
-fn rows(acls: &[AclInfo]) -> Vec<Value> {
+fn rows(acls: &[AclInfo]) -> Vec<EntryRow> {
     let mut rows = Vec::new();
     for acl in acls {
         for policy in &acl.policies {
-            rows.extend(policy.entries.iter().map(|entry| {
-                json!({
-                    "user": wire::user_of(&acl.subject).ok(),
-                    "policy": policy.policy_type,
-                    "resource": entry.resource,
-                    "decision": entry.decision,
-                    "actions": entry.actions,
-                    "sources": entry.source_ips,
-                })
+            rows.extend(policy.entries.iter().map(|entry| EntryRow {
+                user: wire::user_of(&acl.subject).ok().map(String::from),
+                policy: policy.policy_type.clone(),
+                resource: entry.resource.clone(),
+                decision: entry.decision.clone(),
+                actions: entry.actions.clone(),
+                sources: entry.source_ips.clone(),
             }));
         }
     }
     rows
 }
 
-fn entries(broker: &Broker, name: Option<&str>) -> Result<Vec<Value>, CliError> {
+fn entries(broker: &Broker, name: Option<&str>) -> Result<Vec<EntryRow>, CliError> {
     let Some(name) = name else {
         let all: Option<Vec<_>> = user::fetch(broker, &Request::new(code::AUTH_LIST_ACL))?;
         return Ok(rows(&all.unwrap_or_default()));
@@ -131,10 +141,7 @@ fn print_entries(cluster: &Cluster, name: Option<&str>) -> Result<(), CliError> 
     for (broker, own) in cluster.apply(|broker| entries(broker, name))? {
         rows.extend(own.into_iter().map(|row| cluster.row(broker, row)));
     }
-    cluster.print(
-        &json!(rows),
-        &cluster.table(&COLUMNS, &rows, "no policy entries"),
-    )
+    cluster.print(&rows, &cluster.table(&COLUMNS, &rows, "no policy entries"))
 }
 
 /// Adds all entries of `acl` in one atomic change.
@@ -167,21 +174,21 @@ fn remove(cluster: &Cluster, name: &str, resource: &str, confirm: Confirm) -> Re
     user::find(cluster, name)?;
     let matching = |broker: &Broker| {
         let mut rows = entries(broker, Some(name))?;
-        rows.retain(|row| row["resource"] == resource);
+        rows.retain(|row| row.resource == resource);
         Ok(Some(rows).filter(|rows| !rows.is_empty()))
     };
     let absent = format!("{name} has no entry for {resource}. See `quorumlog acl list {name}`");
     let mut found = cluster.find(matching, absent)?;
     let plan = json!({"user": name, "resource": resource});
     let action = format!("remove the entries of {name} for {resource}");
-    if !cluster.confirm(confirm, &found, plan, &action)? {
+    if !cluster.confirm(confirm, &found, &plan, &action)? {
         return Ok(());
     }
     cluster.apply_to(&mut found, |broker, rows| {
         rows.iter().try_for_each(|row| {
             let request = Request::new(code::AUTH_DELETE_ACL)
                 .with("subject", wire::subject(name))
-                .with("policyType", output::cell(&row["policy"]))
+                .with("policyType", output::cell(&json!(row.policy)))
                 .with("resource", resource);
             broker.submit(&request)
         })
@@ -215,7 +222,7 @@ fn import(file: &Path, confirm: Confirm, common: &Common) -> Result<(), CliError
     );
     let action = format!("import {users}, and replace all policies that they already have");
     // A dry run prints the entries, and needs no broker.
-    if !dry_run && confirm.ask(common.json, &json!({}), &action)? {
+    if !dry_run && confirm.ask(common.json, &(), &action)? {
         let create_all = |broker: &Broker| {
             accounts.iter().zip(&acls).try_for_each(|(account, acl)| {
                 create(broker, account, acl).map_err(|error| {

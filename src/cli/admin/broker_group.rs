@@ -9,6 +9,7 @@ pub(crate) mod settings;
 use std::path::{Path, PathBuf};
 
 use quorumlog_raft::log::identity_of;
+use serde::Serialize;
 use serde_json::json;
 
 use self::procedure::{
@@ -20,7 +21,7 @@ use crate::args::Confirm;
 use crate::client::{self, Identity, concurrently, groups_of};
 use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
 use quorumlog::config::{Config, Inspection};
-use quorumlog::migration::{self, Addition};
+use quorumlog::migration::{self, AccountsSummary, Addition};
 use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE};
 
@@ -103,7 +104,7 @@ pub(crate) fn run(command: BrokerGroupCommand) -> Result<(), CliError> {
             let mut context = servers.context(&[&evidence, &watch]);
             context.timing.timeout.get_or_insert_default();
             let verdict = perform(migration::watch(&context, &name))?;
-            procedure::conclude(&name, &verdict, json!({"broker": name}), servers.format)
+            procedure::conclude(&name, &verdict, &json!({"broker": name}), servers.format)
         }
         BrokerGroupCommand::Hold(Which { name, servers }) => {
             perform(migration::hold(&servers.context(&[]), &name))?;
@@ -113,6 +114,15 @@ pub(crate) fn run(command: BrokerGroupCommand) -> Result<(), CliError> {
         }
         BrokerGroupCommand::Forget { which, config } => forget(&which, config.as_deref()),
     }
+}
+
+/// The plan and the result of `broker-group add`.
+#[derive(Serialize)]
+struct AddOutput<'a> {
+    broker: &'a str,
+    topics: usize,
+    groups: usize,
+    accounts: AccountsSummary<'a>,
 }
 
 fn add(args: &AddArgs) -> Result<(), CliError> {
@@ -134,10 +144,12 @@ fn add(args: &AddArgs) -> Result<(), CliError> {
     let preview = perform(addition.preview(&context))?;
     servers.format.step(&procedure::describe(&preview));
     preview.accounts.check().map_err(CliError::of)?;
-    let json = json!({
-        "broker": name, "topics": preview.topics, "groups": preview.groups,
-        "accounts": preview.accounts.json(),
-    });
+    let json = AddOutput {
+        broker: name,
+        topics: preview.topics,
+        groups: preview.groups,
+        accounts: preview.accounts.summary(),
+    };
     if !args.confirm.ask(
         servers.format.json,
         &json,

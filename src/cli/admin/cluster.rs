@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::broker::{Broker, CONNECT_TIMEOUT, Purpose};
 use super::output;
@@ -34,6 +34,47 @@ pub(super) struct Cluster {
     /// Whether the output must name the groups, because there are or may be several.
     pub names_groups: bool,
     pub json: bool,
+}
+
+/// An object of the output that belongs to one broker group.
+#[derive(Serialize)]
+pub(super) struct InGroup<T> {
+    /// The group's name, if the output names the groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    broker: Option<String>,
+    #[serde(flatten)]
+    pub fields: T,
+}
+
+/// An object of the output that concerns several broker groups.
+#[derive(Serialize)]
+pub(super) struct OnGroups<T> {
+    /// The names of the groups, if the output names the groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    brokers: Option<Vec<String>>,
+    #[serde(flatten)]
+    pub fields: T,
+}
+
+impl<T> OnGroups<T> {
+    /// Returns the end of a sentence, such as ` on a, b`. It is empty unless the output names the
+    /// groups.
+    pub fn suffix(&self) -> String {
+        match &self.brokers {
+            Some(names) => format!(" on {}", names.join(", ")),
+            None => String::new(),
+        }
+    }
+}
+
+/// A sum over all groups. Its JSON form is a number, or the string `unknown`.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Total {
+    /// A group has failed.
+    Unknown,
+    #[serde(untagged)]
+    Known(i64),
 }
 
 impl Common {
@@ -201,11 +242,11 @@ impl Cluster {
         &self,
         confirm: Confirm,
         found: &PerGroup<'_, T>,
-        mut plan: Value,
+        plan: &impl Serialize,
         action: &str,
     ) -> Result<bool, CliError> {
-        let on = self.on(found, &mut plan);
-        confirm.ask(self.json, &plan, &format!("{action}{on}"))
+        let plan = self.on(found, plan);
+        confirm.ask(self.json, &plan, &format!("{action}{}", plan.suffix()))
     }
 
     /// Returns the groups that have not failed.
@@ -236,12 +277,11 @@ impl Cluster {
         joined.unwrap_or_else(|| CliError::unknown("no broker group responds"))
     }
 
-    /// Returns a sum over all groups, or the string `unknown` if a group has failed.
-    pub fn total(&self, sum: i64) -> Value {
+    pub fn total(&self, sum: i64) -> Total {
         if self.is_complete() {
-            json!(sum)
+            Total::Known(sum)
         } else {
-            json!("unknown")
+            Total::Unknown
         }
     }
 
@@ -252,27 +292,25 @@ impl Cluster {
     }
 
     /// Adds the field `broker` to an object, if the output names the groups.
-    pub fn row(&self, broker: &Broker, mut row: Value) -> Value {
-        if self.names_groups {
-            row["broker"] = json!(broker.group.name);
+    pub fn row<T>(&self, broker: &Broker, fields: T) -> InGroup<T> {
+        InGroup {
+            broker: self.names_groups.then(|| broker.group.name.clone()),
+            fields,
         }
-        row
     }
 
-    /// Adds the field `brokers` to an object, and returns a suffix such as ` on a, b`. Does neither
-    /// unless the output names the groups.
-    pub fn on<T>(&self, results: &PerGroup<'_, T>, object: &mut Value) -> String {
-        if !self.names_groups {
-            return String::new();
+    /// Adds the field `brokers` to an object, if the output names the groups.
+    pub fn on<R, T>(&self, results: &PerGroup<'_, R>, fields: T) -> OnGroups<T> {
+        let names = results.iter().map(|(broker, _)| broker.group.name.clone());
+        OnGroups {
+            brokers: self.names_groups.then(|| names.collect()),
+            fields,
         }
-        let names = Vec::from_iter(results.iter().map(|(broker, _)| broker.group.name.as_str()));
-        object["brokers"] = json!(names);
-        format!(" on {}", names.join(", "))
     }
 
     /// Renders a table. The columns `broker` and `brokers` appear only if the output names the
     /// groups.
-    pub fn table(&self, columns: &[&str], rows: &[Value], empty: &str) -> String {
+    pub fn table(&self, columns: &[&str], rows: &[impl Serialize], empty: &str) -> String {
         let mut columns = columns.to_vec();
         columns.retain(|name| self.names_groups || !name.starts_with("broker"));
         if self.is_complete() {
@@ -282,7 +320,18 @@ impl Cluster {
         }
     }
 
-    pub fn print(&self, json: &Value, text: &str) -> Result<(), CliError> {
+    pub fn print(&self, json: &impl Serialize, text: &str) -> Result<(), CliError> {
         output::print(self.json, json, text)
+    }
+
+    /// Prints the result of a change, with the groups in `changed`.
+    pub fn print_change<T>(
+        &self,
+        changed: &PerGroup<'_, T>,
+        json: &impl Serialize,
+        text: &str,
+    ) -> Result<(), CliError> {
+        let json = self.on(changed, json);
+        self.print(&json, &format!("{text}{}", json.suffix()))
     }
 }

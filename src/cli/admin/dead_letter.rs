@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::broker::Broker;
-use super::cluster::{Cluster, Common, PerGroup};
-use super::output::{cell, counted, time};
+use super::cluster::{Cluster, Common, InGroup, PerGroup, Total};
+use super::output::{cell, counted, time, to_json};
 use crate::{CliError, args};
 use quorumlog::client::{ClientError, Request};
 use quorumlog::protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
@@ -256,7 +257,7 @@ fn list_groups(cluster: &Cluster) -> Result<(), CliError> {
     let row = |(group, count)| json!({"group": group, "dead_letters": cluster.total(count)});
     let rows: Vec<_> = totals.into_iter().map(row).collect();
     let text = cluster.table(&["group", "dead_letters"], &rows, "no dead letters");
-    cluster.print(&json!(rows), &text)
+    cluster.print(&rows, &text)
 }
 
 /// Returns the oldest `limit` selected dead letters, and the number of all waiting dead letters.
@@ -286,26 +287,55 @@ fn oldest<'a>(
     Ok((all, total))
 }
 
+/// The output of `dead-letter list GROUP`.
+#[derive(Serialize)]
+struct LetterList<'a> {
+    group: &'a str,
+    /// The number of all waiting dead letters of the group.
+    dead_letters: Total,
+    letters: Vec<InGroup<LetterRow>>,
+    /// Whether `--count` has cut the list.
+    more: bool,
+}
+
+/// One dead letter in a list.
+#[derive(Serialize)]
+struct LetterRow {
+    id: String,
+    failed: Option<String>,
+    topic: Option<String>,
+    tag: Option<String>,
+    key: Option<String>,
+}
+
 fn list(cluster: &Cluster, group: &str, filter: &Filter, limit: usize) -> Result<(), CliError> {
     let (letters, waiting) = oldest(cluster, group, filter, limit + 1)?;
-    let row = |(broker, letter): &(&Broker, Letter)| {
-        let row = json!({
-            "id": letter.id, "failed": time(letter.stored_ms), "topic": letter.topic,
-            "tag": letter.tag, "key": letter.keys,
-        });
+    let more = letters.len() > limit;
+    let row = |(broker, letter): (&Broker, Letter)| {
+        let row = LetterRow {
+            id: letter.id,
+            failed: time(letter.stored_ms),
+            topic: letter.topic,
+            tag: letter.tag,
+            key: letter.keys,
+        };
         cluster.row(broker, row)
     };
-    let rows: Vec<_> = letters.iter().take(limit).map(row).collect();
+    let rows: Vec<_> = letters.into_iter().take(limit).map(row).collect();
     let mut text = format!("group {group} has {}\n\n", cluster.counted(waiting, NOUN));
     if waiting > 0 {
         let columns = ["id", "failed", "broker", "topic", "tag", "key"];
         text += &cluster.table(&columns, &rows, "none of them is selected");
     }
-    let (more, total) = (letters.len() > limit, cluster.total(waiting));
     if more {
         text += "\nRaise --count to list more.";
     }
-    let json = json!({"group": group, "dead_letters": total, "letters": rows, "more": more});
+    let json = LetterList {
+        group,
+        dead_letters: cluster.total(waiting),
+        letters: rows,
+        more,
+    };
     cluster.print(&json, &text)
 }
 
@@ -321,8 +351,10 @@ fn show(cluster: &Cluster, group: &str, id: String) -> Result<(), CliError> {
     };
     let message = broker.execute(async |node| node.view_message(letter.position).await)?;
     let message = message.ok_or_else(|| CliError::new(absent))?;
-    let mut json = cluster.row(broker, record_json(&message.record()));
-    (json["id"], json["original_topic"]) = (json!(letter.id), json!(letter.topic));
+    let mut record = record_json(&message.record());
+    record["id"] = letter.id.into();
+    record["original_topic"] = letter.topic.into();
+    let json = to_json(&cluster.row(broker, record));
     cluster.print(&json, &describe(&json))
 }
 
@@ -374,6 +406,16 @@ fn select(
     refusal.map_or(Ok(selection), |text| Err(CliError::new(text)))
 }
 
+/// The plan and the result of a resend or a purge.
+#[derive(Serialize)]
+struct Settlement<'a> {
+    group: &'a str,
+    selected: usize,
+    /// The confirmed number, under the participle of the action. A plan has none.
+    #[serde(flatten)]
+    done: BTreeMap<&'static str, Total>,
+}
+
 /// Resends or purges the selected dead letters after a confirmation.
 fn settle(cluster: &Cluster, change: &Change, action: &Action) -> Result<(), CliError> {
     let (group, filter) = (&change.group, change.filter.within(cluster));
@@ -391,8 +433,15 @@ fn settle(cluster: &Cluster, change: &Change, action: &Action) -> Result<(), Cli
              `quorumlog dead-letter list {group}`"
         )));
     }
-    let mut json = json!({"group": group, "selected": total});
-    let on = cluster.on(&selected, &mut json);
+    let mut json = cluster.on(
+        &selected,
+        Settlement {
+            group,
+            selected: total,
+            done: BTreeMap::new(),
+        },
+    );
+    let on = json.suffix();
     let what = format!(
         "{} {} of group {group}{on}",
         action.verb,
@@ -402,7 +451,9 @@ fn settle(cluster: &Cluster, change: &Change, action: &Action) -> Result<(), Cli
         return Ok(());
     }
     let count = action.execute(cluster, group, &selected, total) as i64;
-    json[action.participle] = cluster.total(count);
+    json.fields
+        .done
+        .insert(action.participle, cluster.total(count));
     let count = cluster.counted(count, NOUN);
     cluster.print(
         &json,

@@ -8,10 +8,10 @@ mod reset;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::json;
+use serde::Serialize;
 
 use super::broker::{Broker, lag, no_such_topic};
-use super::cluster::{Cluster, Common, PerGroup};
+use super::cluster::{Cluster, Common, InGroup, PerGroup, Total};
 use super::dead_letter;
 use super::output::counted;
 use crate::CliError;
@@ -134,6 +134,17 @@ fn total_lag(queues: &PerGroup<'_, Queues>) -> i64 {
     queues.iter().map(|(_, queues)| lag(queues)).sum()
 }
 
+/// One row of `group list`.
+#[derive(Serialize)]
+struct GroupRow {
+    group: String,
+    consumers: usize,
+    /// `None` if the group has no offsets.
+    lag: Option<Total>,
+    dead_letters: Option<Total>,
+    topics: BTreeSet<String>,
+}
+
 fn list(cluster: &Cluster) -> Result<(), CliError> {
     let mut rows = Vec::new();
     for (group, topics) in subscriptions(cluster, None)? {
@@ -142,14 +153,17 @@ fn list(cluster: &Cluster) -> Result<(), CliError> {
         let lag = has_offsets.then(|| cluster.total(total_lag(&queues)));
         let consumers = consumers(cluster, &group)?;
         let dead = dead_letter::count_of(cluster, &group)?.map(|count| cluster.total(count));
-        rows.push(json!({
-            "group": group, "consumers": consumers, "lag": lag, "dead_letters": dead,
-            "topics": topics,
-        }));
+        rows.push(GroupRow {
+            group,
+            consumers,
+            lag,
+            dead_letters: dead,
+            topics,
+        });
     }
     let empty = format!("no consumer groups yet. {GROUP_CREATION_HINT}");
     let columns = ["group", "consumers", "lag", "dead_letters", "topics"];
-    cluster.print(&json!(rows), &cluster.table(&columns, &rows, &empty))
+    cluster.print(&rows, &cluster.table(&columns, &rows, &empty))
 }
 
 /// Returns the topics that a command covers. Fails if the group or topic does not exist, if the
@@ -189,6 +203,27 @@ fn selected_topics(
     Ok(topics)
 }
 
+/// The output of `group lag`.
+#[derive(Serialize)]
+struct LagOutput<'a> {
+    group: &'a str,
+    lag: Total,
+    consumers: usize,
+    queues: Vec<InGroup<QueueRow<'a>>>,
+    dead_letters: Option<Total>,
+    deleted_unread: Vec<InGroup<losses::LossRow>>,
+}
+
+/// The position of a group in one queue.
+#[derive(Serialize)]
+struct QueueRow<'a> {
+    topic: &'a str,
+    queue: i32,
+    group_offset: i64,
+    end_offset: i64,
+    lag: i64,
+}
+
 fn show_lag(cluster: &Cluster, which: &Which) -> Result<(), CliError> {
     let (group, topics) = (&which.group, selected_topics(cluster, which)?);
     let queues = cluster.ask(|broker| match &which.topic {
@@ -199,10 +234,13 @@ fn show_lag(cluster: &Cluster, which: &Which) -> Result<(), CliError> {
     let mut rows = Vec::new();
     for (broker, queues) in &queues {
         rows.extend(queues.iter().map(|(queue, at)| {
-            let row = json!({
-                "topic": queue.topic, "queue": queue.queue_id, "group_offset": at.consumer_offset,
-                "end_offset": at.broker_offset, "lag": at.lag(),
-            });
+            let row = QueueRow {
+                topic: &queue.topic,
+                queue: queue.queue_id,
+                group_offset: at.consumer_offset,
+                end_offset: at.broker_offset,
+                lag: at.lag(),
+            };
             cluster.row(broker, row)
         }));
     }
@@ -227,9 +265,13 @@ fn show_lag(cluster: &Cluster, which: &Which) -> Result<(), CliError> {
         let count = cluster.counted(count, "dead letter");
         text += &format!("\n{count}: see `quorumlog dead-letter list {group}`");
     }
-    let json = json!({
-        "group": group, "lag": cluster.total(lag), "consumers": consumers, "queues": rows,
-        "dead_letters": dead.map(|count| cluster.total(count)), "deleted_unread": losses.rows,
-    });
+    let json = LagOutput {
+        group,
+        lag: cluster.total(lag),
+        consumers,
+        queues: rows,
+        dead_letters: dead.map(|count| cluster.total(count)),
+        deleted_unread: losses.rows,
+    };
     cluster.print(&json, &text)
 }

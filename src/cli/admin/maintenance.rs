@@ -4,6 +4,7 @@ use std::mem::discriminant;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use serde::Serialize;
 use serde_json::json;
 
 use super::nodes::{Nodes, member};
@@ -120,6 +121,16 @@ fn wait(nodes: &Nodes, check: &CheckArgs, name: &str, timeout: Duration) -> CliR
     }
 }
 
+/// The answer to whether a node may stop.
+#[derive(Serialize)]
+struct StopOutput<'a> {
+    node: &'a str,
+    in_maintenance: bool,
+    safe_to_stop: bool,
+    reason: Option<String>,
+    remaining_copies: Option<usize>,
+}
+
 fn print(
     target: &Target,
     node: &Member,
@@ -135,10 +146,12 @@ fn print(
         let name = &target.node;
         text += &format!("To return it to service, run `quorumlog maintenance end {name}`.\n");
     }
-    let json = json!({
-        "node": node.name, "in_maintenance": node.in_maintenance, "safe_to_stop": verdict.is_ok(),
-        "reason": verdict.as_ref().err().map(ToString::to_string),
-        "remaining_copies": verdict.as_ref().ok(),
-    });
+    let json = StopOutput {
+        node: &node.name,
+        in_maintenance: node.in_maintenance,
+        safe_to_stop: verdict.is_ok(),
+        reason: verdict.as_ref().err().map(ToString::to_string),
+        remaining_copies: verdict.as_ref().ok().copied(),
+    };
     output::print(target.common.json, &json, &text)
 }

@@ -1,9 +1,10 @@
 //! Output of the admin commands, as text for a terminal or as JSON.
 
 use chrono::{DateTime, SecondsFormat};
+use serde::Serialize;
 use serde_json::Value;
 
-pub(crate) use crate::args::print;
+pub(crate) use crate::args::{print, to_json};
 use crate::table;
 
 /// The remark on a stored attribute that the broker ignores.
@@ -11,7 +12,12 @@ pub(crate) const NO_EFFECT: &str = "no effect in quorumlog";
 
 /// Renders the fields `columns` of JSON objects as a table, or returns `empty` if there are no
 /// rows.
-pub(crate) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
+pub(crate) fn table(columns: &[&str], rows: &[impl Serialize], empty: &str) -> String {
+    let objects: Vec<Value> = rows.iter().map(to_json).collect();
+    table_of_objects(columns, &objects, empty)
+}
+
+fn table_of_objects(columns: &[&str], rows: &[Value], empty: &str) -> String {
     if rows.is_empty() {
         return format!("{empty}\n");
     }

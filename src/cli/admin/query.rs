@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::output;
 use crate::args::Format;
@@ -48,6 +48,15 @@ const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The output of `query`.
+#[derive(Serialize)]
+struct QueryOutput<'a> {
+    result: &'static str,
+    messages: &'a [Location],
+    unknown: &'a [String],
+    complete: bool,
+}
+
 pub(crate) fn run(args: &QueryArgs) -> CliResult {
     let started = Instant::now();
     let mut search = search(args);
@@ -60,10 +69,12 @@ pub(crate) fn run(args: &QueryArgs) -> CliResult {
         (true, true) => ("not stored", NOT_STORED),
         (true, false) => ("unknown", UNKNOWN),
     };
-    let json = json!({
-        "result": result, "messages": search.locations, "unknown": search.unknown,
-        "complete": !search.is_partial && search.unknown.is_empty(),
-    });
+    let json = QueryOutput {
+        result,
+        messages: &search.locations,
+        unknown: &search.unknown,
+        complete: !search.is_partial && search.unknown.is_empty(),
+    };
     let mut lines = search.found;
     lines.extend(search.is_partial.then(|| INCOMPLETE.to_string()));
     lines.extend(search.unknown.iter().map(|why| format!("unknown: {why}")));
@@ -78,7 +89,7 @@ struct Search {
     /// One line for each matching message.
     found: Vec<String>,
     /// One object for each matching message.
-    locations: Vec<Value>,
+    locations: Vec<Location>,
     /// Whether a group may have more matches than it has returned.
     is_partial: bool,
     /// The reasons why a message may exist although it was not found.
@@ -208,18 +219,39 @@ async fn current_location(
     })
 }
 
-fn location(group: &BrokerGroup, message: &Record<'_>) -> Value {
+/// The place of a stored message.
+#[derive(Serialize)]
+struct Location {
+    state: &'static str,
+    broker: Option<String>,
+    topic: String,
+    queue: i32,
+    /// `None` unless the message is in a queue.
+    offset: Option<i64>,
+    position: i64,
+    stored: Option<String>,
+    unique_id: Option<String>,
+}
+
+fn location(group: &BrokerGroup, message: &Record<'_>) -> Location {
     let (state, offset) = match message.queue_offset() {
         _ if is_pending_topic(message.topic()) => ("cancelled", None),
         i64::MAX => ("pending", None),
         offset => ("queued", Some(offset)),
     };
-    json!({
-        "state": state, "broker": (!group.name.is_empty()).then_some(&group.name),
-        "topic": message.topic(), "queue": message.queue_id(), "offset": offset,
-        "position": message.physical_offset(), "stored": output::time(message.store_ms()),
-        "unique_id": message.properties().value(property::UNIQ_KEY),
-    })
+    Location {
+        state,
+        broker: (!group.name.is_empty()).then(|| group.name.clone()),
+        topic: message.topic().to_string(),
+        queue: message.queue_id(),
+        offset,
+        position: message.physical_offset(),
+        stored: output::time(message.store_ms()),
+        unique_id: message
+            .properties()
+            .value(property::UNIQ_KEY)
+            .map(String::from),
+    }
 }
 
 fn describe(message: &Record<'_>) -> String {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::broker::{Broker, lag, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
-use super::output::{cell, counted};
+use super::output::{cell, counted, to_json};
 use crate::CliError;
 use crate::args::when;
 use quorumlog::client::{Pull, StoredMessage};
@@ -184,7 +184,8 @@ fn print_total(cluster: &Cluster, args: &ReadArgs, printed: u64) -> Result<(), C
         Some(group) => {
             let lags =
                 cluster.ask(|broker| Ok(lag(&broker.progress(group, Some(&args.topic))?)))?;
-            let lag = cell(&cluster.total(lags.iter().map(|(_, lag)| lag).sum()));
+            let total = cluster.total(lags.iter().map(|(_, lag)| lag).sum());
+            let lag = cell(&to_json(&total));
             eprintln!("{read} read; the lag of group {group} is {lag}");
         }
         None => eprintln!("{read} read"),
@@ -346,7 +347,7 @@ fn print(
         (_, Some(_)) => format!("({bytes} bytes, binary; use --json to print them)"),
         _ => format!("({bytes} bytes, unsupported compression; use --json to print them)"),
     };
-    let json = cluster.row(broker, json);
+    let json = to_json(&cluster.row(broker, json));
     let line = |[stored, name, queue, offset, tag, key]: [String; 6], body: &str| {
         let name = cluster.names_groups.then(|| format!("{name:12}  "));
         let name = name.unwrap_or_default();

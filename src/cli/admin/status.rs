@@ -5,6 +5,7 @@
 
 mod across;
 mod generations;
+mod json;
 mod nodes;
 mod text;
 
@@ -12,9 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
 use self::across::Across;
+use self::json::{GroupFields, NodeFields, StatusRow};
 use self::nodes::{NodeStatus, TIMEOUT, best_informed, missing_witnesses, reports};
 use self::text::render;
 use super::output;
@@ -149,28 +149,30 @@ impl GroupStatus {
     }
 
     /// Returns one object per node. A lost group has one object without an address.
-    fn json(&self) -> Vec<Value> {
-        let nodes = self.nodes.iter().chain(self.others.values().flatten());
-        let mut objects: Vec<_> = nodes.map(NodeStatus::json).collect();
-        for witness in missing_witnesses(&self.members) {
-            objects.push(json!({
-                "address": null, "node": witness.name, "role_name": "witness",
-                "unreachable": "the witness does not respond",
-            }));
+    fn json<'a>(&'a self, across: &'a Across) -> Vec<StatusRow<'a>> {
+        let all = self.nodes.iter().chain(self.others.values().flatten());
+        let mut nodes: Vec<_> = all.map(NodeFields::of).collect();
+        nodes.extend(missing_witnesses(&self.members).map(NodeFields::of_silent_witness));
+        if nodes.is_empty() {
+            nodes.push(NodeFields::Unreachable {
+                address: None,
+                unreachable: self.summary.clone(),
+            });
         }
-        if objects.is_empty() {
-            objects.push(json!({"address": null, "unreachable": self.summary}));
-        }
-        let differences = Comparison::of(&self.members).differences;
-        for object in &mut objects {
-            object["differing_settings"] = json!(differences);
-            object["broker"] = json!(Some(&self.name).filter(|name| !name.is_empty()));
-            object["health"] = json!(self.state_name());
-            object["reasons"] = json!(self.reasons);
-            object["notes"] = json!(self.notes);
-            object["group_address_from_here"] = json!(self.probes);
-        }
-        objects
+        let group = GroupFields {
+            broker: Some(self.name.as_str()).filter(|name| !name.is_empty()),
+            health: self.state_name(),
+            reasons: &self.reasons,
+            notes: &self.notes,
+            group_address_from_here: &self.probes,
+            differing_settings: Comparison::of(&self.members).differences,
+            differing_between_groups: self.state.and(across.differences_of(&self.name)),
+        };
+        let row = |node| StatusRow {
+            node,
+            group: group.clone(),
+        };
+        nodes.into_iter().map(row).collect()
     }
 
     fn text(&self, verbose: bool) -> String {
@@ -219,14 +221,11 @@ pub(crate) fn run(args: &StatusArgs) -> CliResult {
                 + &String::from_iter(several.iter().map(section))
         }
     };
-    let mut json = Vec::new();
-    for group in &groups {
-        for mut node in group.json() {
-            node["differing_between_groups"] = json!(group.state.map(|_| across.json(&group.name)));
-            json.push(node);
-        }
-    }
-    output::print(args.json, &json.into(), &text)?;
+    let rows: Vec<_> = groups
+        .iter()
+        .flat_map(|group| group.json(&across))
+        .collect();
+    output::print(args.json, &rows, &text)?;
     let is_available = |group: &GroupStatus| group.state != Some(State::Unavailable);
     Ok(if groups.iter().any(|group| group.state.is_none()) {
         ExitCode::from(UNKNOWN)

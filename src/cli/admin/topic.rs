@@ -4,11 +4,12 @@ mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use self::settings::{MessageType, UpdateArgs, permission};
 use super::broker::{Broker, lag, messages, no_such_topic};
-use super::cluster::{Cluster, Common, PerGroup};
+use super::cluster::{Cluster, Common, InGroup, PerGroup, Total};
 use super::output::{NO_EFFECT, counted, time};
 use crate::CliError;
 use crate::args::Confirm;
@@ -97,6 +98,15 @@ fn topics_of(broker: &Broker, all: bool) -> Result<Vec<(String, Queues)>, CliErr
         .collect()
 }
 
+/// One row of `topic list`.
+#[derive(Serialize)]
+struct TopicRow<'a> {
+    topic: &'a str,
+    queues: Total,
+    messages: Total,
+    last_message: Option<String>,
+}
+
 fn list(cluster: &Cluster, all: bool) -> Result<(), CliError> {
     let mut topics = BTreeMap::<String, PerGroup<'_, Queues>>::new();
     for (broker, listed) in cluster.ask(|broker| topics_of(broker, all))? {
@@ -107,18 +117,17 @@ fn list(cluster: &Cluster, all: bool) -> Result<(), CliError> {
     let rows = Vec::from_iter(topics.iter().map(|(name, found)| {
         let queues = || found.iter().flat_map(|(_, queues)| queues);
         let last = queues().map(|(_, ends)| ends.last_update_timestamp).max();
-        let mut row = json!({
-            "topic": name,
-            "queues": cluster.total(queues().count() as i64),
-            "messages": cluster.total(queues().map(messages).sum()),
-            "last_message": last.and_then(time),
-        });
-        cluster.on(found, &mut row);
-        row
+        let row = TopicRow {
+            topic: name,
+            queues: cluster.total(queues().count() as i64),
+            messages: cluster.total(queues().map(messages).sum()),
+            last_message: last.and_then(time),
+        };
+        cluster.on(found, row)
     }));
     let columns = ["topic", "queues", "messages", "last_message", "brokers"];
     let empty = "no topics yet. Create one with `quorumlog topic create NAME`";
-    cluster.print(&json!(rows), &cluster.table(&columns, &rows, empty))
+    cluster.print(&rows, &cluster.table(&columns, &rows, empty))
 }
 
 fn create(
@@ -143,12 +152,12 @@ fn create(
     }
     let request = settings::creation(name, queues.unsigned_abs(), message_type);
     let created = cluster.apply(|broker| broker.submit(&request))?;
-    let mut json = json!({"topic": name, "queues": queues});
-    let (queues, on) = (
-        counted(queues.into(), "queue"),
-        cluster.on(&created, &mut json),
+    let json = json!({"topic": name, "queues": queues});
+    let text = format!(
+        "created topic {name} with {}",
+        counted(queues.into(), "queue")
     );
-    cluster.print(&json, &format!("created topic {name} with {queues}{on}"))
+    cluster.print_change(&created, &json, &text)
 }
 
 /// Returns the settings and the queues of a topic in each broker group that has the topic.
@@ -169,8 +178,39 @@ fn message_count(found: &PerGroup<'_, (TopicSettings, Queues)>) -> i64 {
     queues.map(messages).sum()
 }
 
+/// The output of `topic show`.
+#[derive(Serialize)]
+struct TopicOutput<'a> {
+    topic: &'a str,
+    messages: Total,
+    permission: String,
+    attributes: BTreeMap<&'a String, &'a String>,
+    attributes_without_effect: BTreeMap<&'a String, &'a String>,
+    queues: Vec<InGroup<QueueRow>>,
+    groups: Vec<ConsumerRow>,
+}
+
+/// One queue of a topic.
+#[derive(Serialize)]
+struct QueueRow {
+    queue: i32,
+    first_offset: i64,
+    end_offset: i64,
+    messages: i64,
+    last_message: Option<String>,
+}
+
+/// One consumer group of a topic.
+#[derive(Serialize)]
+struct ConsumerRow {
+    group: String,
+    consumers: usize,
+    /// `None` for a broadcasting group.
+    lag: Option<Total>,
+}
+
 /// Returns one row for each consumer group of a topic.
-fn consumer_groups(cluster: &Cluster, topic: &str) -> Result<Vec<Value>, CliError> {
+fn consumer_groups(cluster: &Cluster, topic: &str) -> Result<Vec<ConsumerRow>, CliError> {
     let request = Request::new(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", topic);
     let named = cluster.ask(|broker| broker.member::<Vec<String>>(request.clone(), "groupList"))?;
     let mut rows = Vec::new();
@@ -188,7 +228,11 @@ fn consumer_groups(cluster: &Cluster, topic: &str) -> Result<Vec<Value>, CliErro
             sum += lag(&queues);
         }
         let lag = (!broadcast).then(|| cluster.total(sum));
-        rows.push(json!({"group": group, "consumers": consumers, "lag": lag}));
+        rows.push(ConsumerRow {
+            group,
+            consumers,
+            lag,
+        });
     }
     Ok(rows)
 }
@@ -199,13 +243,13 @@ fn show(cluster: &Cluster, name: &str) -> Result<(), CliError> {
     let mut queues = Vec::new();
     for (broker, (_, own)) in &found {
         queues.extend(own.iter().map(|row @ (queue, ends)| {
-            let row = json!({
-                "queue": queue.queue_id,
-                "first_offset": ends.min_offset,
-                "end_offset": ends.max_offset,
-                "messages": messages(row),
-                "last_message": time(ends.last_update_timestamp),
-            });
+            let row = QueueRow {
+                queue: queue.queue_id,
+                first_offset: ends.min_offset,
+                end_offset: ends.max_offset,
+                messages: messages(row),
+                last_message: time(ends.last_update_timestamp),
+            };
             cluster.row(broker, row)
         }));
     }
@@ -240,11 +284,15 @@ fn show(cluster: &Cluster, name: &str) -> Result<(), CliError> {
             "no consumer groups"
         ),
     );
-    let json = json!({
-        "topic": name, "messages": cluster.total(count), "permission": permission,
-        "attributes": attributes, "attributes_without_effect": ineffective,
-        "queues": queues, "groups": groups,
-    });
+    let json = TopicOutput {
+        topic: name,
+        messages: cluster.total(count),
+        permission,
+        attributes,
+        attributes_without_effect: ineffective,
+        queues,
+        groups,
+    };
     cluster.print(&json, &text)
 }
 
@@ -255,13 +303,13 @@ fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliErro
     let count = message_count(&found);
     let plan = json!({"topic": name, "messages": count});
     let action = format!("delete topic {name} with {}", counted(count, "message"));
-    if !cluster.confirm(confirm, &found, plan, &action)? {
+    if !cluster.confirm(confirm, &found, &plan, &action)? {
         return Ok(());
     }
     let request = Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", name);
     cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
     let count = message_count(&found);
-    let mut json = json!({"topic": name, "messages": count});
-    let (held, on) = (counted(count, "message"), cluster.on(&found, &mut json));
-    cluster.print(&json, &format!("deleted topic {name} with {held}{on}"))
+    let json = json!({"topic": name, "messages": count});
+    let text = format!("deleted topic {name} with {}", counted(count, "message"));
+    cluster.print_change(&found, &json, &text)
 }

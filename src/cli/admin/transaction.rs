@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::broker::Broker;
 use super::cluster::{Cluster, Common};
@@ -72,8 +72,27 @@ struct Listing {
     open: i64,
     /// The id that the next transaction will get.
     end_id: i64,
-    groups: Vec<Value>,
-    transactions: Vec<Value>,
+    groups: Vec<ProducerGroup>,
+    transactions: Vec<ListedTransaction>,
+}
+
+/// A producer group and the number of its open transactions.
+#[derive(Deserialize, Serialize)]
+struct ProducerGroup {
+    group: String,
+    open: i64,
+}
+
+/// An open transaction in a [`Listing`].
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedTransaction {
+    id: i64,
+    topic: String,
+    store_timestamp: i64,
+    checks: u64,
+    unique_key: Option<String>,
+    keys: Option<String>,
 }
 
 /// The response to a request that ends a batch of transactions.
@@ -125,7 +144,7 @@ fn list_groups(cluster: &Cluster) -> Result<(), CliError> {
         );
     }
     let mut text = cluster.table(&["group", "broker", "open"], &rows, "no open transactions");
-    let shown: i64 = rows.iter().filter_map(|row| row["open"].as_i64()).sum();
+    let shown: i64 = rows.iter().map(|row| row.fields.open).sum();
     if open > shown {
         text += &format!(
             "and {} in smaller groups",
@@ -133,6 +152,17 @@ fn list_groups(cluster: &Cluster) -> Result<(), CliError> {
         );
     }
     cluster.print(&json!({"open": cluster.total(open), "groups": rows}), &text)
+}
+
+/// One row of `transaction list GROUP`.
+#[derive(Serialize)]
+struct TransactionRow {
+    id: i64,
+    topic: String,
+    stored: Option<String>,
+    checks: u64,
+    unique_id: Option<String>,
+    key: Option<String>,
 }
 
 fn list_transactions(cluster: &Cluster, group: &str, from: i64) -> Result<(), CliError> {
@@ -143,22 +173,19 @@ fn list_transactions(cluster: &Cluster, group: &str, from: i64) -> Result<(), Cl
     let (mut open, mut rows, mut hints) = (0, Vec::new(), String::new());
     for (broker, listed) in cluster.ask(|broker| listing(broker, request.clone()))? {
         open += listed.open;
-        rows.extend(listed.transactions.iter().map(|row| {
-            let row = json!({
-                "id": row["id"],
-                "topic": row["topic"],
-                "stored": row["storeTimestamp"].as_i64().and_then(time),
-                "checks": row["checks"],
-                "unique_id": row["uniqueKey"],
-                "key": row["keys"],
-            });
+        let more = listed.open - listed.transactions.len() as i64;
+        let last = listed.transactions.last().map(|transaction| transaction.id);
+        rows.extend(listed.transactions.into_iter().map(|transaction| {
+            let row = TransactionRow {
+                id: transaction.id,
+                topic: transaction.topic,
+                stored: time(transaction.store_timestamp),
+                checks: transaction.checks,
+                unique_id: transaction.unique_key,
+                key: transaction.keys,
+            };
             cluster.row(broker, row)
         }));
-        let more = listed.open - listed.transactions.len() as i64;
-        let last = listed
-            .transactions
-            .last()
-            .and_then(|row| row["id"].as_i64());
         if let Some(last) = last.filter(|_| more > 0) {
             hints += &format!("and {more} more: continue with --from-id {}", last + 1);
             if cluster.names_groups {
@@ -198,7 +225,7 @@ fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(),
             "{verb} {} of group {group}",
             counted(count, "open transaction")
         );
-        if !cluster.confirm(selection.confirm, &open, plan, &action)? {
+        if !cluster.confirm(selection.confirm, &open, &plan, &action)? {
             return Ok(());
         }
         // Transactions that began during the prompt were not confirmed.
@@ -209,12 +236,13 @@ fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(),
         let done = cluster
             .apply(|broker| resolve_in(broker, selection, ends[&broker.group.name], outcome))?;
         let resolved = done.iter().map(|(_, (resolved, _))| resolved).sum();
-        let mut json = json!({"group": group, "outcome": outcome, "resolved": resolved});
-        let (count, on) = (
-            counted(resolved, "transaction"),
-            cluster.on(&done, &mut json),
-        );
-        cluster.print(&json, &format!("{participle} {count} of group {group}{on}"))?;
+        let json = json!({"group": group, "outcome": outcome, "resolved": resolved});
+        let count = counted(resolved, "transaction");
+        cluster.print_change(
+            &done,
+            &json,
+            &format!("{participle} {count} of group {group}"),
+        )?;
         let missing = Vec::from_iter(done.into_iter().flat_map(|(_, (_, missing))| missing));
         if missing.is_empty() {
             return Ok(());

@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::nodes::Nodes;
@@ -56,6 +57,26 @@ fn nodes(broker: &Broker) -> Nodes {
     Nodes(broker.group.addresses.clone())
 }
 
+/// The state of the upgrade in one broker group.
+#[derive(Serialize)]
+struct UpgradeOutput {
+    broker: String,
+    state: &'static str,
+    level: u16,
+    members: Vec<MemberRow>,
+}
+
+/// One member. Its version and its levels are `None` if it does not respond.
+#[derive(Serialize)]
+struct MemberRow {
+    node: String,
+    address: Option<String>,
+    version: Option<String>,
+    level: Option<u16>,
+    level_required: Option<u16>,
+    level_max: Option<u16>,
+}
+
 fn status(cluster: &Cluster) -> Result<(), CliError> {
     let (mut objects, mut sections) = (Vec::new(), Vec::new());
     for (broker, group) in cluster.ask(|broker| nodes(broker).report())? {
@@ -64,31 +85,34 @@ fn status(cluster: &Cluster) -> Result<(), CliError> {
         let columns = ["node", "version", "level", "level_required", "level_max"];
         let table = output::table(&columns, &rows, "");
         sections.push(format!("{}: {upgrade}\n\n{table}", group.group));
-        objects.push(json!({
-            "broker": group.group, "state": upgrade.state(), "level": upgrade.level,
-            "members": rows,
-        }));
+        objects.push(UpgradeOutput {
+            broker: group.group.clone(),
+            state: upgrade.state(),
+            level: upgrade.level,
+            members: rows,
+        });
         if let Some(member) = group.members.iter().find(|member| member.report.is_none()) {
             let error = CliError::unknown(format!("{} does not respond", member.label));
             cluster.record::<()>(&broker.group, Err(error));
         }
     }
-    cluster.print(&objects.into(), &sections.join("\n"))
+    cluster.print(&objects, &sections.join("\n"))
 }
 
-fn member_row(member: &Member) -> Value {
+fn member_row(member: &Member) -> MemberRow {
     let report = member.report.as_ref();
-    json!({
-        "node": member.label, "address": member.address,
-        "version": report.map(|node| &node.version),
-        "level": report.map(|node| node.format_level),
-        "level_required": report.map(|node| node.format_level_required),
-        "level_max": report.map(|node| node.format_level_max),
-    })
+    MemberRow {
+        node: member.label.clone(),
+        address: member.address.clone(),
+        version: report.map(|node| node.version.clone()),
+        level: report.map(|node| node.format_level),
+        level_required: report.map(|node| node.format_level_required),
+        level_max: report.map(|node| node.format_level_max),
+    }
 }
 
 /// The change of one group's level. Both levels are equal if the group needs no change.
-#[derive(serde::Serialize)]
+#[derive(Serialize)]
 struct LevelChange {
     broker: String,
     previous: u16,

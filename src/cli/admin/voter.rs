@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use serde_json::json;
+use serde::Serialize;
 
 use crate::args::{Confirm, Format, positive_duration};
 use crate::client::{RequestError, ServerArgs, call_first};
@@ -71,6 +71,16 @@ impl Progress {
     }
 }
 
+/// The plan and the result of a change.
+#[derive(Serialize)]
+struct VoterOutput<'a> {
+    node: &'a str,
+    votes: bool,
+    /// The voters after the change. A plan has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    voters: Option<Vec<String>>,
+}
+
 pub(crate) fn run(args: &VoterArgs) -> CliResult {
     let mut nodes = args.servers.nodes_of_one_group(REQUEST_TIMEOUT)?;
     let (name, votes) = (&args.node, args.change == Change::Add);
@@ -78,7 +88,11 @@ pub(crate) fn run(args: &VoterArgs) -> CliResult {
         Change::Add => format!("make {name} a voter, if it is in dLegerPeers"),
         Change::Remove => format!("remove {name} from the group, if at least three voters remain"),
     };
-    let mut json = json!({"node": name, "votes": votes});
+    let mut json = VoterOutput {
+        node: name,
+        votes,
+        voters: None,
+    };
     let confirm = args.confirm.only_if(!votes);
     if !confirm.ask(args.format.json, &json, &action)? {
         return Ok(ExitCode::SUCCESS);
@@ -95,7 +109,7 @@ pub(crate) fn run(args: &VoterArgs) -> CliResult {
         let error = match answer {
             Ok(reply) => {
                 let voters = reply.remark.trim_start_matches("voters: ");
-                json["voters"] = voters.split(' ').collect();
+                json.voters = Some(voters.split(' ').map(String::from).collect());
                 args.format.print(&json, &reply.remark)?;
                 return Ok(ExitCode::SUCCESS);
             }

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use serde_json::Value;
+use serde::Serialize;
 
 use super::format::print;
 use crate::CliError;
@@ -15,6 +15,14 @@ pub(crate) struct Confirm {
     /// Show what the command would do, and change nothing
     #[arg(long)]
     pub dry_run: bool,
+}
+
+/// The output of a dry run.
+#[derive(Serialize)]
+struct DryRun<T> {
+    #[serde(flatten)]
+    plan: T,
+    dry_run: bool,
 }
 
 impl Confirm {
@@ -30,10 +38,17 @@ impl Confirm {
     /// # Errors
     ///
     /// Fails if the operator declines, or if there is neither `--yes` nor a terminal.
-    pub fn ask(&self, as_json: bool, plan: &Value, action: &str) -> Result<bool, CliError> {
+    pub fn ask(
+        &self,
+        as_json: bool,
+        plan: &impl Serialize,
+        action: &str,
+    ) -> Result<bool, CliError> {
         if self.dry_run {
-            let mut plan = plan.clone();
-            plan["dry_run"] = true.into();
+            let plan = DryRun {
+                plan,
+                dry_run: true,
+            };
             return print(as_json, &plan, &format!("dry run: would {action}")).map(|()| false);
         }
         if self.yes {

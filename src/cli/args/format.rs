@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Write};
 
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::CliError;
@@ -14,7 +15,7 @@ pub(crate) struct Format {
 }
 
 impl Format {
-    pub fn print(self, json: &Value, text: &str) -> Result<(), CliError> {
+    pub fn print(self, json: &impl Serialize, text: &str) -> Result<(), CliError> {
         print(self.json, json, text)
     }
 
@@ -30,10 +31,19 @@ impl Format {
     }
 }
 
+/// Converts an output to JSON. The keys of its objects are then sorted.
+///
+/// # Panics
+///
+/// Panics if the type has no JSON form, such as a map whose keys are not strings or numbers.
+pub(crate) fn to_json(output: &impl Serialize) -> Value {
+    serde_json::to_value(output).expect("every output has a JSON form")
+}
+
 /// Prints `json` or `text` and a newline. Exits with status 141, like SIGPIPE, on a closed pipe.
-pub(crate) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
+pub(crate) fn print(as_json: bool, json: &impl Serialize, text: &str) -> Result<(), CliError> {
     let written = if as_json {
-        writeln!(std::io::stdout(), "{json}")
+        writeln!(std::io::stdout(), "{}", to_json(json))
     } else {
         writeln!(std::io::stdout(), "{}", text.trim_end_matches('\n'))
     };

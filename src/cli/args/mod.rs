@@ -14,6 +14,6 @@ pub(super) mod when;
 
 pub(super) use self::confirm::Confirm;
 pub(super) use self::duration::{duration, positive_duration};
-pub(super) use self::format::{Format, print};
+pub(super) use self::format::{Format, print, to_json};
 pub(super) use self::progress::ProgressLine;
 pub(super) use self::setting::Setting;

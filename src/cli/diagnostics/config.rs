@@ -1,9 +1,11 @@
 //! `quorumlog config check`: validates a configuration file and explains its guarantees.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorumlog_raft::log::identity_of;
+use serde::Serialize;
 use serde_json::json;
 
 use super::routes::RouteCost;
@@ -33,6 +35,14 @@ pub(crate) fn run(command: &ConfigCommand) -> CliResult {
         ConfigCommand::Running(command) => command.run()?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The output for a valid file.
+#[derive(Serialize)]
+struct CheckOutput {
+    valid: bool,
+    warnings: Vec<String>,
+    explanation: BTreeMap<&'static str, String>,
 }
 
 fn check(file: &Path, format: Format) -> Result<(), CliError> {
@@ -66,16 +76,20 @@ fn check(file: &Path, format: Format) -> Result<(), CliError> {
             .err()
             .map(|error| error.to_string()),
     );
-    let (mut json, mut text) = (json!({"valid": true, "warnings": warnings}), String::new());
-    for (what, meaning) in rows {
+    let mut text = String::new();
+    for (what, meaning) in &rows {
         text += &format!("{what:<24}{meaning}\n");
-        json["explanation"][what] = meaning.into();
     }
     text.extend(
         warnings
             .iter()
             .map(|warning| format!("warning: {warning}\n")),
     );
+    let json = CheckOutput {
+        valid: true,
+        warnings,
+        explanation: rows.into_iter().collect(),
+    };
     format.print(&json, &text)
 }
 

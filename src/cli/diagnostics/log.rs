@@ -7,9 +7,10 @@ use std::path::Path;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::inspect::{Inspected, Report, inspect};
 use quorumlog_raft::offline::{Extent, read_intact};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
-use crate::args::{Format, ProgressLine};
+use crate::args::{Format, ProgressLine, to_json};
 use crate::error::exit_status;
 use crate::table;
 use crate::{CliError, CliResult};
@@ -72,6 +73,19 @@ pub(crate) fn dump(
     Ok(exit_status(report.sound() && damaged == 0))
 }
 
+/// The output of `log verify`.
+#[derive(Serialize)]
+struct VerifyOutput<'a> {
+    intact: bool,
+    damage: &'a [String],
+    repairable: Vec<String>,
+    segments: usize,
+    /// The number of entries of each kind.
+    entries: &'a BTreeMap<&'static str, u64>,
+    messages: u64,
+    body_bytes: u64,
+}
+
 /// Verifies all entries and messages, and prints the segments, the totals and any damage found.
 pub(crate) fn verify(dir: &Path, force: bool, format: Format) -> CliResult {
     let mut counts = Counts::default();
@@ -90,11 +104,15 @@ pub(crate) fn verify(dir: &Path, force: bool, format: Format) -> CliResult {
         found.map(ToString::to_string)
     };
     let damage: Vec<_> = findings(true).chain(counts.damaged.clone()).collect();
-    let json = json!({
-        "intact": damage.is_empty(), "damage": damage,
-        "repairable": findings(false).collect::<Vec<_>>(), "segments": report.segments.len(),
-        "entries": counts.entries, "messages": counts.messages, "body_bytes": counts.body_bytes,
-    });
+    let json = VerifyOutput {
+        intact: damage.is_empty(),
+        damage: &damage,
+        repairable: findings(false).collect(),
+        segments: report.segments.len(),
+        entries: &counts.entries,
+        messages: counts.messages,
+        body_bytes: counts.body_bytes,
+    };
     format.print(&json, &verdict(&report, &counts))?;
     Ok(exit_status(damage.is_empty()))
 }
@@ -149,12 +167,28 @@ fn units<'a>(entry: &'a Inspected<'_>) -> Result<Vec<Described<'a>>, String> {
     }
 }
 
+/// One line of `log dump --json`.
+#[derive(Serialize)]
+struct EntryOutput<'a> {
+    entry: u64,
+    term: u64,
+    kind: &'static str,
+    position: u64,
+    bytes: usize,
+    operations: Option<&'a str>,
+    damage: Option<&'a String>,
+}
+
 fn entry_json(entry: &Inspected<'_>, units: &Result<Vec<Described<'_>>, String>) -> Value {
     let operations = units_text(units.as_deref().unwrap_or_default());
-    json!({
-        "entry": entry.id.index, "term": entry.id.term, "kind": entry.kind,
-        "position": entry.position, "bytes": entry.payload.len(),
-        "operations": operations.strip_prefix(": "), "damage": units.as_ref().err(),
+    to_json(&EntryOutput {
+        entry: entry.id.index,
+        term: entry.id.term,
+        kind: entry.kind,
+        position: entry.position,
+        bytes: entry.payload.len(),
+        operations: operations.strip_prefix(": "),
+        damage: units.as_ref().err(),
     })
 }
 

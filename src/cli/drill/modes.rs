@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use quorumlog_chaos::drill::modes::{self, MODES};
 use quorumlog_chaos::drill::report::Verdict;
 use quorumlog_chaos::measure::speed::Speed;
+use serde::Serialize;
 use serde_json::json;
 use tokio::runtime::Builder;
 
@@ -12,6 +13,17 @@ use super::stage::server;
 use super::terminal::{print_json, print_line, set_format, word};
 use crate::args::Format;
 use crate::{CliResult, runtime, table};
+
+/// The result of one fault in one mode.
+#[derive(Serialize)]
+struct FaultOutput {
+    mode: &'static str,
+    fault: &'static str,
+    verdict: Verdict,
+    write_outage: String,
+    send_results: String,
+    after_recovery: String,
+}
 
 pub(super) fn run(format: Format) -> CliResult {
     set_format(format);
@@ -24,11 +36,14 @@ pub(super) fn run(format: Format) -> CliResult {
         for report in runtime.block_on(modes::run(&server, mode)) {
             verdict = Verdict::of([verdict, report.verdict]);
             speed = speed.slowest(report.speed);
-            results.push(json!({
-                "mode": mode.name, "fault": report.fault, "verdict": report.verdict,
-                "write_outage": report.outage, "send_results": report.send_results,
-                "after_recovery": report.data,
-            }));
+            results.push(FaultOutput {
+                mode: mode.name,
+                fault: report.fault,
+                verdict: report.verdict,
+                write_outage: report.outage.clone(),
+                send_results: report.send_results.clone(),
+                after_recovery: report.data.clone(),
+            });
             let data = match report.verdict {
                 Verdict::Held => report.data,
                 other => format!("{}: {}", word(other), report.data),

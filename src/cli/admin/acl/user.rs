@@ -3,6 +3,7 @@
 //! A password is generated or read from standard input. It is never an argument, because other
 //! users of the machine can read arguments.
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -90,13 +91,12 @@ fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliErro
     let request = Request::new(code::AUTH_DELETE_USER).with("username", name);
     let mut found = find(cluster, name)?;
     let action = format!("delete the user {name} and its policies");
-    if !cluster.confirm(confirm, &found, json!({"user": name}), &action)? {
+    let json = json!({"user": name});
+    if !cluster.confirm(confirm, &found, &json, &action)? {
         return Ok(());
     }
     cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
-    let mut json = json!({"user": name});
-    let on = cluster.on(&found, &mut json);
-    cluster.print(&json, &format!("deleted the user {name}{on}"))
+    cluster.print_change(&found, &json, &format!("deleted the user {name}"))
 }
 
 /// Returns the body of a response, or `None` if the broker has found nothing.
@@ -130,18 +130,29 @@ pub(super) fn request(code: i32, name: &str, user: &UserInfo) -> Request {
         .with_body(body::json(user))
 }
 
+/// One row of `user list`.
+#[derive(Serialize)]
+struct UserRow {
+    user: Option<String>,
+    r#type: Option<String>,
+    status: Option<String>,
+}
+
 fn list(cluster: &Cluster) -> Result<(), CliError> {
     let request = Request::new(code::AUTH_LIST_USER);
     let mut rows = Vec::new();
     for (broker, users) in cluster.ask(|broker| fetch::<Vec<UserInfo>>(broker, &request))? {
         rows.extend(users.into_iter().flatten().map(|user| {
-            let row =
-                json!({"user": user.username, "type": user.user_type, "status": user.user_status});
+            let row = UserRow {
+                user: user.username,
+                r#type: user.user_type,
+                status: user.user_status,
+            };
             cluster.row(broker, row)
         }));
     }
     let columns = ["broker", "user", "type", "status"];
-    cluster.print(&json!(rows), &cluster.table(&columns, &rows, "no users"))
+    cluster.print(&rows, &cluster.table(&columns, &rows, "no users"))
 }
 
 fn put(code: i32, generates: bool, args: &UserArgs) -> Result<(), CliError> {
@@ -160,11 +171,10 @@ fn put(code: i32, generates: bool, args: &UserArgs) -> Result<(), CliError> {
     let request = request.with(password::ALLOW_WEAK, args.allow_weak_password);
     args.common.change(|cluster| {
         let saved = cluster.apply(|broker| broker.submit(&request))?;
-        let mut json = json!({"user": name, "password": generated});
-        let on = cluster.on(&saved, &mut json);
+        let json = cluster.on(&saved, json!({"user": name, "password": generated}));
         let text = match &generated {
             Some(password) => format!("accessKey={name}\nsecretKey={password}"),
-            None => format!("saved the user {name}{on}"),
+            None => format!("saved the user {name}{}", json.suffix()),
         };
         cluster.print(&json, &text)
     })

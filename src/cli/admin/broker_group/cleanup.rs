@@ -27,15 +27,14 @@ impl RetentionCommand {
             let mut found = cluster.ask(BrokerSettings::read)?;
             let hours = BrokerSettings::distinct(&found, "fileReservedTime");
             let what = format!("the segments that are older than {} h", hours.join(" or "));
-            let mut json = json!({"fileReservedTime": hours});
+            let json = json!({"fileReservedTime": hours});
             let action = format!("delete {what} (consumed or not)");
-            if !cluster.confirm(confirm, &found, json.clone(), &action)? {
+            if !cluster.confirm(confirm, &found, &json, &action)? {
                 return Ok(());
             }
             let request = Request::new(code::DELETE_EXPIRED_COMMITLOG);
             cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
-            let on = cluster.on(&found, &mut json);
-            cluster.print(&json, &format!("started the deletion of {what}{on}"))
+            cluster.print_change(&found, &json, &format!("started the deletion of {what}"))
         })
     }
 }

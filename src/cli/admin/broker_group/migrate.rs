@@ -1,12 +1,13 @@
 //! `quorumlog migrate`: moves the traffic of a running RocketMQ broker group to a quorumlog group
 //! under the same name servers.
 
+use serde::Serialize;
 use serde_json::json;
 
 use super::procedure::{self, Options, Servers, SpreadArgs, WatchArgs, perform};
 use crate::CliError;
 use crate::args::Confirm;
-use quorumlog::migration::{Context, Migration, observe_once};
+use quorumlog::migration::{AccountsSummary, Backlog, Context, Migration, observe_once};
 
 const SEND_BACK_WARNING: &str = "WARNING: a draining broker refuses send-backs. Go clients up to \
                                  v2.1.2 and old C++ clients ignore that, and lose the messages \
@@ -60,6 +61,23 @@ impl Options for MigrateArgs {
     }
 }
 
+/// The fields that a dry run and a migration both print.
+#[derive(Serialize)]
+struct MigrationPlan<'a> {
+    from: &'a str,
+    into: Option<&'a str>,
+    accounts: AccountsSummary<'a>,
+}
+
+/// The output of `migrate --dry-run`.
+#[derive(Serialize)]
+struct DryRunOutput<'a> {
+    #[serde(flatten)]
+    plan: MigrationPlan<'a>,
+    backlog: &'a [Backlog],
+    dry_run: bool,
+}
+
 pub(crate) fn run(args: &MigrateArgs) -> Result<(), CliError> {
     let from = &args.from;
     let format = args.servers.format;
@@ -91,11 +109,18 @@ pub(crate) fn run(args: &MigrateArgs) -> Result<(), CliError> {
             args.ordered.join(", ")
         ));
     }
-    let mut json = json!({"from": from, "into": args.into, "accounts": preview.accounts.json()});
+    let plan = MigrationPlan {
+        from,
+        into: args.into.as_deref(),
+        accounts: preview.accounts.summary(),
+    };
     if args.confirm.dry_run {
         let backlog = perform(observe_once(context, from))?.backlog;
-        json["backlog"] = json!(backlog);
-        json["dry_run"] = json!(true);
+        let json = DryRunOutput {
+            plan,
+            backlog: &backlog,
+            dry_run: true,
+        };
         format.print(&json, &procedure::table(&backlog))?;
         perform(migration.check(&preview))?;
         return perform(migration.check_lag());
@@ -104,5 +129,5 @@ pub(crate) fn run(args: &MigrateArgs) -> Result<(), CliError> {
     if !preview.has_begun {
         args.confirm.require_word("migrate")?;
     }
-    procedure::conclude(from, &perform(migration.run(&preview))?, json, format)
+    procedure::conclude(from, &perform(migration.run(&preview))?, &plan, format)
 }

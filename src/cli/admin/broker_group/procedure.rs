@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::admin::broker::REQUEST_TIMEOUT;
-use crate::admin::output::{self, counted};
+use crate::admin::output::{self, counted, to_json};
 use crate::args::{Format, duration};
 use crate::{CliError, client};
 use quorumlog::migration::{
@@ -199,17 +199,17 @@ fn has_failed_login(error: &MoveError) -> bool {
 }
 
 pub(super) fn describe(preview: &Preview) -> String {
-    let accounts = preview.accounts.json();
-    let users = accounts["users"].as_array().map_or(&[][..], Vec::as_slice);
+    let accounts = preview.accounts.summary();
+    let users = &accounts.users;
     let columns = ["user", "plan", "type", "status", "entries", "notes"];
     let mut table = output::table(&columns, users, "No accounts are copied.");
     if !users.is_empty() {
-        let members = output::cell(&accounts["members"]);
+        let members = output::cell(&to_json(&accounts.members));
         table = format!(
             "Accounts at {members}:\n{table}Make later changes of accounts in all groups.\n"
         );
     }
-    if let Value::String(warning) = &accounts["warning"] {
+    if let Some(warning) = &accounts.warning {
         table += &format!("WARNING: {warning}\n");
     }
     format!(
@@ -222,7 +222,7 @@ pub(super) fn describe(preview: &Preview) -> String {
 }
 
 pub(super) fn table(backlog: &[Backlog]) -> String {
-    let rows: Vec<_> = backlog.iter().map(|row| json!(row)).collect();
+    let rows: Vec<_> = backlog.iter().map(to_json).collect();
     let mut columns = vec!["what", "name", "group", "messages"];
     columns.extend(
         ["broker", "client"]
@@ -244,34 +244,60 @@ pub(super) fn table(backlog: &[Backlog]) -> String {
     text
 }
 
+/// The result of a wait, after the fields of the command that has waited.
+#[derive(Serialize)]
+struct Conclusion<'a, T> {
+    #[serde(flatten)]
+    command: T,
+    backlog: Vec<BacklogRow<'a>>,
+    drained: bool,
+    writable: bool,
+    last_message: Option<&'a str>,
+    invisible_groups: &'a [String],
+}
+
+/// One reason to wait.
+#[derive(Serialize)]
+struct BacklogRow<'a> {
+    #[serde(flatten)]
+    backlog: &'a Backlog,
+    /// The same as `name`. Version 1.0.0 has used both names.
+    topic: Option<&'a str>,
+}
+
 /// Prints the result of a wait for the group `name`, and fails unless it is safe to stop.
 pub(super) fn conclude(
     name: &str,
     verdict: &DrainReport,
-    mut json: Value,
+    command: &impl Serialize,
     format: Format,
 ) -> Result<(), CliError> {
     let is_safe = verdict.backlog.is_empty();
     let last = output::time(verdict.last_message_ms);
-    let mut rows = json!(verdict.backlog);
-    for row in rows.as_array_mut().into_iter().flatten() {
-        // Version 1.0.0 has used both names.
-        row["topic"] = row["name"].clone();
-    }
-    json["backlog"] = rows;
-    json["drained"] = json!(is_safe);
-    json["writable"] = json!(verdict.is_writable);
-    json["last_message"] = json!(last);
-    json["invisible_groups"] = json!(verdict.invisible_groups);
+    let rows = verdict.backlog.iter().map(|backlog| BacklogRow {
+        backlog,
+        topic: backlog.name.as_deref(),
+    });
+    let json = Conclusion {
+        command,
+        backlog: rows.collect(),
+        drained: is_safe,
+        writable: verdict.is_writable,
+        last_message: last.as_deref(),
+        invisible_groups: &verdict.invisible_groups,
+    };
     let mut text = table(&verdict.backlog);
-    text.extend(last.map(|time| format!("last message: {time}\n")));
+    text.extend(
+        json.last_message
+            .map(|time| format!("last message: {time}\n")),
+    );
     if is_safe {
         text += "No broker can see a stopped broadcasting consumer, or an idle producer with an \
                  old route.\n";
         if !verdict.invisible_groups.is_empty() {
             text += &format!(
                 "Groups without an offset or a connection: {}\n",
-                output::cell(&json["invisible_groups"])
+                output::cell(&to_json(&verdict.invisible_groups))
             );
         }
         text += &format!("{name} has drained. It is safe to shut it down.");

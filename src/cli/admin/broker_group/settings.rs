@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use serde::Serialize;
 use serde_json::json;
 
 use crate::CliError;
@@ -103,6 +104,14 @@ fn distinct<'a>(values: impl Iterator<Item = Option<&'a String>>) -> Vec<String>
     values.into_iter().cloned().collect()
 }
 
+/// One row of `config get`.
+#[derive(Serialize)]
+struct SettingRow<'a> {
+    key: &'a str,
+    source: &'static str,
+    value: &'a str,
+}
+
 fn get(cluster: &Cluster, keys: &[String]) -> Result<(), CliError> {
     let found = cluster.ask(BrokerSettings::read)?;
     let is_unknown = |key: &&String| BrokerSettings::distinct(&found, key).is_empty();
@@ -115,15 +124,12 @@ fn get(cluster: &Cluster, keys: &[String]) -> Result<(), CliError> {
         let values = node.effective.iter();
         for (key, value) in values.filter(|(key, _)| keys.is_empty() || keys.contains(key)) {
             let source = node.overridden.get(key).map_or("startup", |_| "run time");
-            rows.push(cluster.row(
-                broker,
-                json!({"key": key, "source": source, "value": value}),
-            ));
+            rows.push(cluster.row(broker, SettingRow { key, source, value }));
         }
     }
-    rows.sort_by(|a, b| a["key"].as_str().cmp(&b["key"].as_str()));
+    rows.sort_by_key(|row| row.fields.key);
     let text = cluster.table(&["key", "broker", "source", "value"], &rows, "no settings");
-    cluster.print(&json!(rows), &text)
+    cluster.print(&rows, &text)
 }
 
 /// Applies `changes`, in which an empty value removes a run-time setting.
@@ -141,12 +147,11 @@ fn change(cluster: &Cluster, changes: &Values, confirm: Confirm) -> Result<(), C
         parts.push(format!("{key} from '{old}' to '{new}'"));
         rows.push(json!({"key": key, "before": before, "after": after}));
     }
-    let (what, mut json) = (parts.join(", "), json!({"changes": rows}));
-    if !cluster.confirm(confirm, &found, json.clone(), &format!("change {what}"))? {
+    let (what, json) = (parts.join(", "), json!({"changes": rows}));
+    if !cluster.confirm(confirm, &found, &json, &format!("change {what}"))? {
         return Ok(());
     }
     let request = Request::new(code::UPDATE_BROKER_CONFIG).with_body(as_properties(changes));
     cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
-    let on = cluster.on(&found, &mut json);
-    cluster.print(&json, &format!("changed {what}{on}"))
+    cluster.print_change(&found, &json, &format!("changed {what}"))
 }

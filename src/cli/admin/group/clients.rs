@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::CliError;
 use crate::admin::broker::Broker;
@@ -32,11 +33,11 @@ impl ClientsArgs {
             }
             let columns = ["broker", "role", "group", "client", "address", "language"];
             let text = cluster.table(&columns, &rows, "no clients on the reachable nodes");
-            cluster.print(&json!(rows), &text)
+            cluster.print(&rows, &text)
         })
     }
 
-    fn connected_to(&self, broker: &Broker) -> Result<Vec<Value>, CliError> {
+    fn connected_to(&self, broker: &Broker) -> Result<Vec<ClientRow>, CliError> {
         let is_selected = |group: &String| match &self.group {
             Some(only) => group == only,
             None => group != INNER_PRODUCER,
@@ -60,10 +61,23 @@ impl ClientsArgs {
     }
 }
 
-fn row(role: &str, group: &str, client: &Value, address_field: &str) -> Value {
+/// One connection of a client. `client` and `language` are as the broker has sent them.
+#[derive(Serialize)]
+struct ClientRow {
+    role: &'static str,
+    group: String,
+    client: Value,
+    address: String,
+    language: Value,
+}
+
+fn row(role: &'static str, group: &str, client: &Value, address_field: &str) -> ClientRow {
     let address = client[address_field].as_str().unwrap_or_default();
-    json!({
-        "role": role, "group": group, "client": client["clientId"],
-        "address": address.trim_start_matches('/'), "language": client["language"],
-    })
+    ClientRow {
+        role,
+        group: group.to_string(),
+        client: client["clientId"].clone(),
+        address: address.trim_start_matches('/').to_string(),
+        language: client["language"].clone(),
+    }
 }

@@ -1,9 +1,9 @@
 //! The part of `quorumlog group lag` that shows the unread messages that retention has deleted.
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::CliError;
-use crate::admin::cluster::Cluster;
+use crate::admin::cluster::{Cluster, InGroup};
 use crate::admin::output::counted;
 use quorumlog::client::Request;
 use quorumlog::protocol::body::stats::DeletedUnread;
@@ -13,9 +13,19 @@ use quorumlog::protocol::codes::request as code;
 pub(super) struct Losses {
     /// One row for each broker group and topic. A broker group that does not count has one row
     /// without a topic.
-    pub rows: Vec<Value>,
+    pub rows: Vec<InGroup<LossRow>>,
     /// One line for each row. Each line starts with a line break.
     pub text: String,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum LossRow {
+    Counted(DeletedUnread),
+    /// The broker group does not count, so `is_incomplete` is true.
+    Uncounted {
+        is_incomplete: bool,
+    },
 }
 
 pub(super) fn of(cluster: &Cluster, group: &str, topic: Option<&str>) -> Result<Losses, CliError> {
@@ -30,14 +40,19 @@ pub(super) fn of(cluster: &Cluster, group: &str, topic: Option<&str>) -> Result<
     for (broker, reply) in cluster.ask(|broker| broker.call(request()))? {
         // An older broker ignores the field, and returns the statistics.
         let Ok(losses) = reply.json::<Vec<DeletedUnread>>() else {
-            rows.push(cluster.row(broker, json!({"is_incomplete": true})));
+            rows.push(cluster.row(
+                broker,
+                LossRow::Uncounted {
+                    is_incomplete: true,
+                },
+            ));
             let line = "this broker does not count the unread messages that retention deletes";
             text += &format!("\n{}", broker.group.label(line));
             continue;
         };
         for loss in losses {
             text += &format!("\n{}", broker.group.label(describe(&loss)));
-            rows.push(cluster.row(broker, json!(loss)));
+            rows.push(cluster.row(broker, LossRow::Counted(loss)));
         }
     }
     Ok(Losses { rows, text })

@@ -1,5 +1,6 @@
 //! The `quorumlog group` commands that create, show, update and delete a consumer group.
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use crate::CliError;
@@ -191,13 +192,22 @@ fn find<'a>(cluster: &'a Cluster, group: &str) -> Result<PerGroup<'a, Settings>,
     cluster.find(|broker| settings_of(broker, group), no_such_group(group))
 }
 
+/// The settings of a consumer group in one broker group.
+#[derive(Serialize)]
+struct GroupOutput<'a> {
+    group: &'a str,
+    settings: Settings,
+    attributes_without_effect: Settings,
+}
+
 fn show(cluster: &Cluster, group: &str) -> Result<(), CliError> {
     let (mut objects, mut rows) = (Vec::new(), Vec::new());
     let found = cluster.find(|broker| config_of(broker, group), no_such_group(group))?;
     for (broker, config) in found {
         let settings = only_settings(&config).unwrap_or_default();
         let ineffective = attributes_of(&config, false);
-        let row = |key, value| cluster.row(broker, json!({"key": key, "value": value}));
+        let row =
+            |key: &str, value: Value| cluster.row(broker, json!({"key": key, "value": value}));
         for (key, value) in &settings {
             rows.push(row(key, value.clone()));
         }
@@ -205,13 +215,15 @@ fn show(cluster: &Cluster, group: &str) -> Result<(), CliError> {
             let value = value.as_str().unwrap_or_default();
             rows.push(row(key, json!(format!("{value} ({NO_EFFECT})"))));
         }
-        let object = json!({
-            "group": group, "settings": settings, "attributes_without_effect": ineffective,
-        });
+        let object = GroupOutput {
+            group,
+            settings,
+            attributes_without_effect: ineffective,
+        };
         objects.push(cluster.row(broker, object));
     }
     let text = cluster.table(&["broker", "key", "value"], &rows, "no settings");
-    cluster.print(&json!(objects), &text)
+    cluster.print(&objects, &text)
 }
 
 /// Replaces all settings of a group. An omitted key gets its default.
@@ -260,9 +272,8 @@ fn create(
         return Ok(());
     }
     let created = cluster.apply(|broker| put(broker, group, settings.clone()))?;
-    let mut json = json!({"group": group, "settings": settings});
-    let on = cluster.on(&created, &mut json);
-    cluster.print(&json, &format!("created group {group}{on}"))
+    let json = json!({"group": group, "settings": settings});
+    cluster.print_change(&created, &json, &format!("created group {group}"))
 }
 
 /// Also creates the group where it is missing. Its first consumer would create it there with the
@@ -282,9 +293,8 @@ fn update(
         settings.extend(changes.clone());
         put(broker, group, settings)
     })?;
-    let mut json = json!({"group": group, "settings": changes});
-    let on = cluster.on(&updated, &mut json);
-    cluster.print(&json, &format!("updated group {group}{on}"))
+    let json = json!({"group": group, "settings": changes});
+    cluster.print_change(&updated, &json, &format!("updated group {group}"))
 }
 
 /// Copies a group to the broker groups that have `topic` but not the group, such as those that were
@@ -314,12 +324,9 @@ fn set_mode(cluster: &Cluster, group: &str, topic: &str, mode: &str) -> Result<(
     let body = json!({"consumerGroup": group, "topic": topic, "mode": mode});
     let request = Request::new(code::SET_MESSAGE_REQUEST_MODE).with_body(body.to_string());
     cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
-    let mut json = json!({"group": group, "topic": topic, "mode": mode});
-    let on = cluster.on(&found, &mut json);
-    cluster.print(
-        &json,
-        &format!("group {group} consumes {topic} in {mode} mode{on}"),
-    )
+    let json = json!({"group": group, "topic": topic, "mode": mode});
+    let text = format!("group {group} consumes {topic} in {mode} mode");
+    cluster.print_change(&found, &json, &text)
 }
 
 /// The data of a consumer group in one broker group.
@@ -371,15 +378,14 @@ fn delete(cluster: &Cluster, group: &str, confirm: Confirm) -> Result<(), CliErr
     let mut found = cluster.find(|broker| holdings(broker, group), no_such_group(group))?;
     require_idle(cluster, group)?;
     let (plan, what) = describe(group, &found);
-    if !cluster.confirm(confirm, &found, plan, &format!("delete {what}"))? {
+    if !cluster.confirm(confirm, &found, &plan, &format!("delete {what}"))? {
         return Ok(());
     }
     // A consumer may have started during the prompt.
     require_idle(cluster, group)?;
     cluster.apply_to(&mut found, |broker, _| delete_at(broker, group))?;
-    let (mut json, what) = describe(group, &found);
-    let on = cluster.on(&found, &mut json);
-    cluster.print(&json, &format!("deleted {what}{on}"))
+    let (json, what) = describe(group, &found);
+    cluster.print_change(&found, &json, &format!("deleted {what}"))
 }
 
 /// Deletes a group and its topics in one broker group.

@@ -76,7 +76,7 @@ pub(super) fn run(cluster: &Cluster, confirm: Confirm) -> Result<(), CliError> {
     let count = |groups: &[String]| counted(groups.len() as i64, "unused group");
     let action = format!("delete {} ({})", count(&unused), unused.join(", "));
     if !unused.is_empty()
-        && !cluster.confirm(confirm, &found, json!({"groups": unused}), &action)?
+        && !cluster.confirm(confirm, &found, &json!({"groups": unused}), &action)?
     {
         return Ok(());
     }

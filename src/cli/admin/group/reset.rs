@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use super::manage;
 use crate::CliError;
 use crate::admin::broker::{Broker, lag};
-use crate::admin::cluster::Cluster;
+use crate::admin::cluster::{Cluster, InGroup};
 use crate::admin::output::counted;
 use crate::args::Confirm;
 use crate::client::ServerArgs;
@@ -70,11 +71,20 @@ pub(super) fn run(
         .try_for_each(|topic| reset_topic(cluster, scope, topic, target))
 }
 
+/// The planned change in one queue.
+#[derive(Serialize)]
+struct QueueMove {
+    topic: String,
+    queue: usize,
+    group_offset: i64,
+    new_offset: i64,
+}
+
 fn confirm_moves(
     cluster: &Cluster,
     confirm: Confirm,
     group: &str,
-    rows: &[Value],
+    rows: &[InGroup<QueueMove>],
 ) -> Result<bool, CliError> {
     let plan = json!({"group": group, "queues": rows});
     if !cluster.json {
@@ -87,6 +97,16 @@ fn confirm_moves(
         &plan,
         &format!("reset group {group} in {queues}"),
     )
+}
+
+/// The output for one topic in one broker group.
+#[derive(Serialize)]
+struct ResetOutput<'a> {
+    group: &'a str,
+    topic: &'a str,
+    lag: i64,
+    lag_before: i64,
+    offsets_before: Vec<i64>,
 }
 
 /// Resets the group in every broker group that has `topic`, and prints the results.
@@ -118,10 +138,13 @@ fn reset_topic(
             on.unwrap_or_default(),
             before.lag
         );
-        let json = json!({
-            "group": group, "topic": topic, "lag": lag, "lag_before": before.lag,
-            "offsets_before": before.offsets,
-        });
+        let json = ResetOutput {
+            group,
+            topic,
+            lag,
+            lag_before: before.lag,
+            offsets_before: before.offsets,
+        };
         cluster.print(&cluster.row(broker, json), &text)?;
     }
     Ok(())
@@ -151,7 +174,7 @@ struct Done {
 
 impl Reset<'_> {
     /// Returns one row for each queue that the reset would move.
-    fn preview(&self, target: &Target) -> Result<Vec<Value>, CliError> {
+    fn preview(&self, target: &Target) -> Result<Vec<QueueMove>, CliError> {
         let Some(before) = self.position()? else {
             return Ok(Vec::new());
         };
@@ -162,8 +185,11 @@ impl Reset<'_> {
             Target::Offsets(offsets) => self.retained(offsets, before.offsets.len())?,
         };
         let moves = before.offsets.iter().zip(after).enumerate();
-        let rows = moves.map(|(queue, (old, new))| {
-            json!({"topic": self.topic, "queue": queue, "group_offset": old, "new_offset": new})
+        let rows = moves.map(|(queue, (old, new))| QueueMove {
+            topic: self.topic.to_string(),
+            queue,
+            group_offset: *old,
+            new_offset: new,
         });
         Ok(rows.collect())
     }

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use serde::Serialize;
 use serde_json::json;
 
 use super::input::SendArgs;
@@ -21,6 +22,17 @@ pub(super) struct Destination {
     pub queue: i32,
     names_group: bool,
     last_used: Instant,
+}
+
+/// The place of a sent message.
+#[derive(Serialize)]
+struct SendOutput<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    broker: Option<&'a str>,
+    topic: &'a str,
+    queue: i32,
+    offset: i64,
+    id: &'a str,
 }
 
 impl Destination {
@@ -84,12 +96,15 @@ impl Destination {
         }
         self.queue = stored.queue_id;
         let (topic, queue, offset) = (message.topic, stored.queue_id, stored.queue_offset);
-        let mut json = json!({"topic": topic, "queue": queue, "offset": offset, "id": id});
-        let mut on = String::new();
-        if self.names_group {
-            json["broker"] = json!(self.broker.group.name);
-            on = format!(" on {}", self.broker.group.name);
-        }
+        let broker = self.names_group.then_some(self.broker.group.name.as_str());
+        let json = SendOutput {
+            broker,
+            topic,
+            queue,
+            offset,
+            id: &id,
+        };
+        let on = broker.map_or(String::new(), |name| format!(" on {name}"));
         let text = format!("sent to {topic}{on}: queue {queue}, offset {offset}, id {id}");
         output::print(args.common.json, &json, &text).map(Ok)
     }

@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
 use crate::admin::output::counted;
 use crate::client::{self, concurrently};
 use quorumlog::client::Request;
@@ -73,12 +71,12 @@ impl Across {
         text
     }
 
-    /// Returns the differences of one broker group, or null if it was not compared.
-    pub fn json(&self, name: &str) -> Value {
+    /// Returns the differences of one broker group, or `None` if it was not compared.
+    pub fn differences_of(&self, name: &str) -> Option<Vec<&Difference>> {
         let own = self
             .differences
             .iter()
             .filter(|found| found.values.contains_key(name));
-        json!((!self.errors.contains_key(name)).then(|| own.collect::<Vec<_>>()))
+        (!self.errors.contains_key(name)).then(|| own.collect())
     }
 }

@@ -5,9 +5,8 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use quorumlog_raft::Role;
-use serde_json::{Value, json};
 
-use quorumlog::broker::status::health::{Member, NodeReport, Replica};
+use quorumlog::broker::status::health::{Member, NodeReport};
 use quorumlog::client::ClientError;
 use quorumlog::config::standby_broker_id;
 use quorumlog::protocol::codes::response;
@@ -54,46 +53,6 @@ impl NodeStatus {
             }
         };
         Some(format!("{error}. {advice}"))
-    }
-
-    /// Returns the node's object for `--json`. Scripts depend on these field names.
-    pub(super) fn json(&self) -> Value {
-        let node = match &self.report {
-            Ok(report) => report,
-            Err(reason) => {
-                return json!({"address": self.address, "unreachable": reason.to_string()});
-            }
-        };
-        let replica = |replica: &Replica| {
-            json!({
-                "node": replica.name, "matched": replica.matched,
-                "last_answer_ms": replica.last_answer_ms,
-                "is_remote": replica.is_remote, "lag_bytes": replica.lag_bytes,
-                "lag_seconds": replica.lag_seconds, "catch_up_seconds": replica.catch_up_seconds,
-            })
-        };
-        let mut object = json!({
-            "address": self.address, "group": node.group, "node": node.name, "role": node.role,
-            "term": node.term, "leader": node.leader, "ready": node.ready,
-            "appended": node.appended, "durable": node.durable, "committed": node.committed,
-            "applied": node.applied, "end_position": node.end_position,
-            "applied_position": node.applied_position, "lease_ms": node.lease_ms,
-            "since_quorum_ms": node.since_quorum_ms, "in_sync": node.in_sync,
-            "replicas": Value::from_iter(node.replicas.iter().map(replica)),
-            "role_name": role_name(node), "mode": node.mode, "broker_id": broker_id(node),
-            "epoch": node.epoch,
-            "seconds_without_writes": node.outages.map(|outages| outages.seconds()),
-            "send_results": node.send_results, "setting_changes": node.setting_changes,
-            "in_sync_changes": node.in_sync_changes, "addresses": node.addresses,
-            "clock_skew_ms": node.clock_skew_ms, "preferred_leaders": node.preferred_leaders,
-            "in_maintenance": node.maintenance.contains_key(&node.name),
-            "dead_letters": node.dead_letters, "witness": node.witness,
-        });
-        object["group_address"] = json!(node.group_address);
-        object["version"] = json!(node.version);
-        object["format_level"] = json!(node.format_level);
-        object["format_level_max"] = json!(node.format_level_max);
-        object
     }
 }
 

@@ -142,7 +142,9 @@ fn a_witness_is_shown_with_its_tail_and_also_while_it_is_down() {
         indirect: Vec::new(),
         others: generations::Others::new(),
     };
-    assert_eq!(group.json()[1]["node"], "n2");
+    let rows = output::to_json(&group.json(&Across::default()));
+    assert_eq!(rows[1]["node"], "n2");
+    assert_eq!(rows[1]["health"], "degraded");
     let text = group.text(false);
     assert!(text.contains("witness  unreachable"), "{text}");
 }
@@ -150,7 +152,7 @@ fn a_witness_is_shown_with_its_tail_and_also_while_it_is_down() {
 #[test]
 fn the_json_has_the_remaining_time_of_a_catch_up() {
     let leader = LEADER.replace(r#""in_sync":false"#, r#""catch_up_seconds":90"#);
-    let object = node("h:2", &leader).json();
+    let object = output::to_json(&NodeFields::of(&node("h:2", &leader)));
     assert!(object["replicas"][0]["catch_up_seconds"].is_null());
     assert_eq!(object["replicas"][1]["catch_up_seconds"], 90);
 }

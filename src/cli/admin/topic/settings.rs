@@ -2,7 +2,8 @@
 //!
 //! RocketMQ's request replaces all settings, so an update reads them from each broker group first.
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::CliError;
 use crate::admin::broker::{Broker, no_such_topic};
@@ -80,18 +81,12 @@ impl UpdateArgs {
         }
         changes.dedup();
         let what = format!("topic {name} ({})", changes.join(" | "));
-        let mut json = json!({"topic": name, "changes": rows});
-        if !cluster.confirm(
-            self.confirm,
-            &found,
-            json.clone(),
-            &format!("update {what}"),
-        )? {
+        let json = json!({"topic": name, "changes": rows});
+        if !cluster.confirm(self.confirm, &found, &json, &format!("update {what}"))? {
             return Ok(());
         }
         cluster.apply_to(&mut found, |broker, _| self.write(broker))?;
-        let on = cluster.on(&found, &mut json);
-        cluster.print(&json, &format!("updated {what}{on}"))
+        cluster.print_change(&found, &json, &format!("updated {what}"))
     }
 
     /// Reads the settings again, because they may have changed during the prompt, and writes them.
@@ -137,11 +132,22 @@ fn message_type(topic: &TopicSettings) -> &str {
         .map_or("MIXED", String::as_str)
 }
 
-fn summary(topic: &TopicSettings) -> Value {
-    json!({
-        "queues": topic.write_queue_nums, "read_queues": topic.read_queue_nums,
-        "permission": permission(topic), "message_type": message_type(topic),
-    })
+/// The settings that an update can change.
+#[derive(Serialize)]
+struct TopicSummary<'a> {
+    queues: u32,
+    read_queues: u32,
+    permission: &'static str,
+    message_type: &'a str,
+}
+
+fn summary(topic: &TopicSettings) -> TopicSummary<'_> {
+    TopicSummary {
+        queues: topic.write_queue_nums,
+        read_queues: topic.read_queue_nums,
+        permission: permission(topic),
+        message_type: message_type(topic),
+    }
 }
 
 /// Describes each difference with its consequence.

@@ -123,7 +123,7 @@ fn apply(
     let confirm = args
         .confirm
         .only_if(steps.iter().any(|step| needs_confirmation(step, &surveys)));
-    confirm.ask(false, &serde_json::Value::Null, "take the steps above")?;
+    confirm.ask(false, &(), "take the steps above")?;
     let rendered = files::render(folder, &checked_groups(folder).map_err(CliError::of)?);
     let is_outdated = |name: &&PathBuf| {
         std::fs::read_to_string(folder.path(name)).ok().as_deref() != Some(rendered[*name].text())
