@@ -8,14 +8,14 @@ use std::time::Duration;
 use clap::ValueEnum as _;
 use fs_err::File;
 use fs_err::os::unix::fs::FileExt as _;
+use quorumlog_drills::cluster::cgroup::Cgroup;
+use quorumlog_drills::cluster::disk::{Disk, DiskHome, Kind};
+use quorumlog_drills::cluster::{ClusterError, Namespace, tool};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::ClusterError;
-use super::faults::clock::WallClock;
-use super::faults::disk::{Disk, DiskHome, Kind};
-use super::faults::fsync_fail_disk::{FsyncFailDisk, Writeback};
-use super::host::tool::tool;
-use super::network::netns::Namespace;
+use crate::faults::clock::WallClock;
+use crate::faults::fsync_fail_disk::{FsyncFailDisk, Writeback};
+use crate::faults::nfq;
 
 /// A system facility that some faults require.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -170,7 +170,7 @@ fn switch_rules() -> Result<(), ClusterError> {
 }
 
 fn queue() -> Result<(), ClusterError> {
-    Namespace::scratch()?.run(super::network::nfq::trial)
+    Namespace::scratch()?.run(nfq::trial)
 }
 
 fn bandwidth() -> Result<(), ClusterError> {
@@ -217,8 +217,8 @@ fn strace() -> Result<(), ClusterError> {
 }
 
 fn cgroups() -> Result<(), ClusterError> {
-    super::cgroup::Cgroup::memory("trial", 1 << 30)?;
-    super::cgroup::Cgroup::processor("trial", 50).map(drop)
+    Cgroup::memory("trial", 1 << 30)?;
+    Cgroup::processor("trial", 50).map(drop)
 }
 
 /// Runs `work` with a file system on a loop device.

@@ -1,30 +1,21 @@
-//! Black-box testing for quorumlog: fault injection, recorded histories and a checker.
+//! Black-box tests of quorumlog for developers. No part of this crate ships in the product.
 //!
-//! - [`wire`] is an independent client of the RocketMQ remoting protocol.
-//! - [`workload`] runs clients that record their operations in a [`history`].
-//! - [`checker`] finds violated invariants in a history, and [`measure`] computes recovery times.
-//! - [`offline`] reads a node's data directory.
-//! - [`cluster`] runs real server processes and injects faults.
-//! - [`simulator`] lets a simulator run those servers instead, on virtual time.
-//! - [`drill`] (for operators) and `scenario` (for developers) combine these parts.
+//! The crate builds on the client, the checker and the process control of [`quorumlog_drills`].
+//!
+//! - [`scenario`] injects faults into real processes under load, and [`doctor`] detects which
+//!   faults a machine supports.
+//! - [`faults`] has the faults that no drill injects.
+//! - [`requests`] has valid and malformed requests for every port.
+//! - [`offline`] reads a node's data directory, and [`file_checks`] verifies its content.
 //!
 //! The crate shares no code with the broker or its log, so a bug in their codecs cannot be masked
-//! by the same bug in the checker.
+//! by the same bug in a check.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
-// Many fault helpers are called only by the scenarios.
-#![cfg_attr(not(feature = "harness"), allow(dead_code, unused_imports))]
 
-pub mod checker;
-pub mod cluster;
-pub mod drill;
-pub mod history;
-pub mod measure;
+pub mod doctor;
+pub mod faults;
+pub mod file_checks;
 pub mod offline;
-pub mod retry;
-pub mod rng;
-#[cfg(feature = "harness")]
+pub mod requests;
 pub mod scenario;
-pub mod simulator;
-pub mod wire;
-pub mod workload;

@@ -1,7 +1,7 @@
 //! `quorumlog drill`: injects faults into a cluster under load, and reports the downtime and any
 //! violated guarantee.
 //!
-//! The drills are implemented in `quorumlog_chaos`. This module parses the options, sets up the
+//! The drills are implemented in `quorumlog_drills`. This module parses the options, sets up the
 //! cluster and prints the results.
 
 mod modes;
@@ -16,9 +16,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand, ValueEnum as _};
-use quorumlog_chaos::drill::report::{Target, Verdict};
-use quorumlog_chaos::drill::{Created, Kind, Named, Outage, PROBE_TIMEOUT, Procedure, Settings};
-use quorumlog_chaos::{simulator, wire};
+use quorumlog_drills::drill::report::{Target, Verdict};
+use quorumlog_drills::drill::{Created, Kind, Named, Outage, PROBE_TIMEOUT, Procedure, Settings};
+use quorumlog_drills::{simulator, wire};
 
 use self::report::{Clock, create_output_dir, finish, places};
 use super::args::Format;

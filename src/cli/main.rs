@@ -1,7 +1,7 @@
 //! The command line: argument parsing, dispatch and output. Each command has its own module.
 //!
 //! A command returns an exit code or a [`CliError`]. Commands contain no broker logic. Only the
-//! `drill` and `cluster` commands import the test harness (`quorumlog_chaos`).
+//! `drill` and `cluster` commands import the drills (`quorumlog_drills`).
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

@@ -4,7 +4,7 @@
 //! operation, including name resolution, is asynchronous, and every connect and request has a
 //! timeout. The client never retries a request: only the caller knows whether a retry is safe.
 //!
-//! The test harness in `chaos/` has a separate client, so that its checks do not depend on the
+//! The drills in `chaos/drills` have a separate client, so that their checks do not depend on the
 //! broker's codec.
 
 mod calls;

@@ -6,7 +6,7 @@ use bincode::Options;
 use quorumlog::api::{Caller, ClientRequest, ProposeRequest};
 use quorumlog::server::remoting::decode;
 use quorumlog::store::{Command, Deadline, ForwardedId, WriteId};
-use quorumlog_chaos::cluster::peer_handshake::{self, Hello, frame};
+use quorumlog_chaos::requests::peer_handshake::{self, Hello, frame};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;

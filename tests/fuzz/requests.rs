@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorumlog::api::Listener;
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::wire::{Frame, Subject};
+use quorumlog_chaos::requests::Subject;
+use quorumlog_drills::wire::Frame;
 use serde_json::Value;
 
 use crate::input::Input;

@@ -183,7 +183,7 @@ impl LogDump {
 
 /// Returns the size of the largest set of logs that agree on the entry at `index`. A log that has
 /// purged the entry counts as agreeing.
-pub(crate) fn agreeing<'a>(logs: impl IntoIterator<Item = &'a LogDump>, index: u64) -> usize {
+pub fn agreeing<'a>(logs: impl IntoIterator<Item = &'a LogDump>, index: u64) -> usize {
     let mut same: BTreeMap<(u64, u64), usize> = BTreeMap::new();
     let mut given_up = 0;
     for log in logs {

@@ -58,13 +58,14 @@ impl Sample {
         self.end == End::Good
     }
 
-    pub(crate) fn is_refused(&self) -> bool {
+    /// Returns whether the attempt was refused.
+    pub fn is_refused(&self) -> bool {
         matches!(self.end, End::Refused { .. })
     }
 
     /// Returns whether the attempt was refused for lack of a majority, with the documented code and
     /// remark.
-    pub(crate) fn is_refused_by_the_gate(&self) -> bool {
+    pub fn is_refused_by_the_gate(&self) -> bool {
         matches!(&self.end, End::Refused { code: code::SYSTEM_ERROR, why }
             if why.starts_with(NO_MAJORITY_REMARK))
     }
@@ -179,7 +180,7 @@ pub struct Measured {
 
 impl Measured {
     /// Creates an empty measurement of the actors whose names start with `actors`.
-    pub(crate) fn of_actors(actors: &str) -> Measured {
+    pub fn of_actors(actors: &str) -> Measured {
         Measured {
             actors: actors.to_owned(),
             ..Measured::default()
@@ -328,7 +329,7 @@ pub fn acknowledged(events: &[Event], from: u64, until: u64) -> usize {
 
 /// Returns the total length of the gaps between acknowledgements within `from..until` that are
 /// longer than `over`.
-pub(crate) fn unavailable(events: &[Event], from: u64, until: u64, over: Duration) -> Duration {
+pub fn unavailable(events: &[Event], from: u64, until: u64, over: Duration) -> Duration {
     let windows = windows(&Measured::of(events).writes, from, until, nanos(over) + 1);
     Duration::from_nanos(windows.iter().map(Window::length).sum())
 }
@@ -485,7 +486,7 @@ pub fn leaders(events: &[Event], from: u64, until: u64) -> BTreeMap<u64, &str> {
 }
 
 /// Returns the increase of the highest observed term within `from..until`.
-pub(crate) fn term_growth(events: &[Event], from: u64, until: u64) -> u64 {
+pub fn term_growth(events: &[Event], from: u64, until: u64) -> u64 {
     let highest = |from, until| {
         let terms = observations(events, from, until).map(|(_, _, term)| term);
         terms.max().unwrap_or(0)

@@ -53,7 +53,8 @@ pub fn install(simulator: Box<dyn Simulator>) {
     assert!(is_first, "a simulator is already installed");
 }
 
-pub(crate) fn installed() -> Option<&'static dyn Simulator> {
+/// Returns the simulator that replaces the operating system, if one is installed.
+pub fn installed() -> Option<&'static dyn Simulator> {
     INSTALLED.get().map(Box::as_ref)
 }
 

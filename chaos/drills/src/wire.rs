@@ -5,15 +5,11 @@
 //! responsible for retries and for choosing a node.
 
 mod calls;
-#[cfg(feature = "harness")]
-mod catalog;
 mod connection;
 mod frame;
 mod identity;
 mod kinds;
-pub mod malformed;
 mod outcome;
-mod raw;
 mod record;
 mod route;
 #[cfg(test)]
@@ -21,8 +17,6 @@ pub(crate) mod sample;
 mod send;
 
 pub use calls::{Consumer, GroupOffset, Pull, Pulled, Topic};
-#[cfg(feature = "harness")]
-pub use catalog::Subject;
 pub use connection::{Connection, WireError};
 #[cfg(test)]
 pub(crate) use frame::{FLAG_ONE_WAY, FLAG_RESPONSE};
@@ -30,7 +24,6 @@ pub use frame::{FRAME_BYTES_MAX, Frame, FrameError, HeaderKind, split};
 pub use identity::{Identity, Signer};
 pub use kinds::Popped;
 pub use outcome::{SendOutcome, Stored, classify};
-pub use raw::{Reaction, frame_bytes, poke};
 pub use record::{Record, RecordError, decode_records};
 pub use route::{
     BrokerData, Cluster, FRONT, QueueData, ResolveError, Route, first_answer, resolve,

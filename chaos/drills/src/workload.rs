@@ -17,14 +17,12 @@ mod topic;
 
 pub use application::{Application, Audit, SendResult, Sent};
 pub(crate) use application::{Ledger, Queue, Stream};
-pub(crate) use client::READERS;
-pub use client::{Client, Dial, Environment};
+pub use client::{Client, Dial, Environment, READERS};
 pub use consume::{Offsets, Readers, group};
 pub use drain::{DrainError, Drainer};
-pub(crate) use fixed_rate::FixedRate;
-pub(crate) use payload::key_of;
-pub use payload::{body, got_of, hash};
-pub(crate) use pipelined::Pipelines;
+pub use fixed_rate::FixedRate;
+pub use payload::{BodyError, body, got_of, hash, key_of};
+pub use pipelined::Pipelines;
 pub use produce::Producers;
 pub use running::Running;
 pub use topic::create_topic;

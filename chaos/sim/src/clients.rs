@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::join;
-use quorumlog_chaos::wire::{Connection, Frame, Message, SendOptions, Topic, WireError};
-use quorumlog_chaos::workload::{Client, Environment, Node, Offsets, Producers};
+use quorumlog_drills::wire::{Connection, Frame, Message, SendOptions, Topic, WireError};
+use quorumlog_drills::workload::{Client, Environment, Node, Offsets, Producers};
 use tokio::io::split;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -6,7 +6,7 @@
 //! - [`plan`] derives the sizes, workload and fault schedule from the seed.
 //! - [`worlds`] execute plans on the nodes of [`host`], with the workload of [`clients`].
 //! - `check` verifies the invariants after every step and at the end. The history checker is the
-//!   one in `quorumlog-chaos`, which also checks real processes.
+//!   one in `quorumlog-drills`, which also checks real processes.
 //! - [`driver`] steps every world, and `member` has the voters that most worlds use.
 //! - [`scripted`] runs integration tests on virtual time.
 //! - [`trace`] records the events of a run.

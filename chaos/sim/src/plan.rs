@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 use quorumlog_raft::env::faulty::Op;
 
 /// Node id, starting at 1. Id 0 is the host of the clients.

@@ -7,7 +7,7 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorumlog_chaos::history::{Event, Recorder, nanos};
+use quorumlog_drills::history::{Event, Recorder, nanos};
 
 use crate::host::scheduler::elapsed;
 use crate::host::tcp::Network;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::{Frame, Message, Pull, SendForm, SendOptions, Topic, batch_body};
+use quorumlog_drills::wire::{Frame, Message, Pull, SendForm, SendOptions, Topic, batch_body};
 use quorumlog_raft::env::faulty::Op;
 use quorumlog_sim::clients::connect;
 use quorumlog_sim::host::scheduler::{elapsed, task_polls};
@@ -433,9 +433,9 @@ fn allocations_and_polls_per_message() {
 /// The largest costs that a real node does not have. None of these functions calls another.
 const UNCOUNTED: [&str; 6] = [
     "<openraft::raft_state::RaftState<*> as validit::validate::Validate>::validate",
-    "quorumlog_chaos::wire::connection::Connection::encode",
-    "quorumlog_chaos::wire::frame::split",
-    "quorumlog_chaos::workload::payload::hash",
+    "quorumlog_drills::wire::connection::Connection::encode",
+    "quorumlog_drills::wire::frame::split",
+    "quorumlog_drills::workload::payload::hash",
     "<*FaultyFile as *>::write_all_at",
     "<*FaultyFile as *>::sync_data",
 ];

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use quorumlog_chaos::checker;
-use quorumlog_chaos::cluster::doctor::Facility;
-use quorumlog_chaos::cluster::{exec_on_interruption, remove_leftovers};
+use quorumlog_chaos::doctor::Facility;
+use quorumlog_chaos::file_checks;
 use quorumlog_chaos::scenario::{
     self, Coverage, Record, RunError, Runner, Scenario, Verdict, exit_status,
 };
+use quorumlog_drills::cluster::{exec_on_interruption, remove_leftovers};
 
 #[derive(Parser, Debug)]
 #[command(
@@ -104,7 +104,7 @@ fn doctor() -> u8 {
 }
 
 fn check(dir: &Path) -> ExitCode {
-    match checker::run_dir(dir) {
+    match file_checks::run_dir(dir) {
         Ok(report) => {
             print!("{report}");
             ExitCode::from(report.verdict().exit_code())

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::cluster::{ClusterError, Launch};
-use crate::simulator;
+use quorumlog_drills::cluster::{ClusterError, Launch};
+use quorumlog_drills::simulator;
 
 /// Path of the thread-safe library in Debian's `libfaketime` package.
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";

@@ -10,11 +10,10 @@ use std::path::{Path, PathBuf};
 
 use fs_err::File;
 use fs_err::os::unix::fs::FileExt;
+use quorumlog_drills::cluster::{ClusterError, tool};
+use quorumlog_drills::rng::Rng;
 
-use crate::cluster::ClusterError;
-use crate::cluster::host::tool;
 use crate::offline;
-use crate::rng::Rng;
 
 /// Size of the segment header, in bytes.
 pub const HEADER_BYTES: u64 = offline::SEGMENT_HEADER_BYTES as u64;

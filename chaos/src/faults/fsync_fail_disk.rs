@@ -5,11 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-
-use super::disk::mount_image;
-use super::mount::OwnMount;
-use crate::cluster::ClusterError;
-use crate::cluster::host::{owner, tool};
+use quorumlog_drills::cluster::disk::mount_image;
+use quorumlog_drills::cluster::{ClusterError, OwnMount, owner, tool};
 
 /// The apparent size of the file system, in bytes.
 const IMAGE_BYTES: u64 = 300 << 20;

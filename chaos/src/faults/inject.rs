@@ -6,10 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use procfs::process::Task;
+use quorumlog_drills::cluster::usage::{is_stopped, process};
+use quorumlog_drills::cluster::{ClusterError, Launch};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::cluster::host::usage::{is_stopped, process};
-use crate::cluster::{ClusterError, Launch};
 
 const ATTACHED_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);

@@ -9,11 +9,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use nfq::{Message, Queue, Verdict};
-
-use super::netns::Network;
-use crate::cluster::ClusterError;
-use crate::cluster::host::tool::tool;
-use crate::rng::Rng;
+use quorumlog_drills::cluster::{ClusterError, Network, tool};
+use quorumlog_drills::rng::Rng;
 
 /// The NFQUEUE number used in each namespace.
 const NUMBER: u16 = 7;
@@ -65,18 +62,16 @@ impl Queued {
     pub(crate) fn overtaken(&self) -> u64 {
         self.counts.overtaken.load(Ordering::Relaxed)
     }
-}
 
-impl Network {
     /// Applies `treatment` to every packet that node `at` receives from the nodes `from`.
-    pub(crate) fn treat(
-        &self,
+    pub(crate) fn start(
+        network: &Network,
         at: usize,
         from: &[usize],
         treatment: Treatment,
         seed: u64,
     ) -> Result<Queued, ClusterError> {
-        let node = &self.nodes[at];
+        let node = &network.nodes[at];
         let handle = node.handle()?;
         let stop = Arc::new(AtomicBool::new(false));
         let counts = Arc::new(Counts::default());

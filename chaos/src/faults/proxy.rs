@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use quorumlog_drills::cluster::ClusterError;
+use quorumlog_drills::rng::Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-
-use crate::cluster::ClusterError;
-use crate::rng::Rng;
 
 /// Minimum size in bytes of a forwarded chunk that may be corrupted, so that a bit flip does not
 /// hit only a heartbeat.

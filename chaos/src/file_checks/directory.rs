@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorumlog_drills::checker::{Options, Report, check};
+use quorumlog_drills::history::{self, Event, HistoryError, What};
+
 use super::files::compare_files;
-use super::{Options, Report, check};
-use crate::history::{self, Event, HistoryError, What};
 use crate::offline::{self, NodeFiles, OfflineError};
 
 /// File name of the history in a run directory.
@@ -86,12 +87,26 @@ fn options(path: &Path) -> Result<Options, HistoryError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Verdict, tests::options};
+    use std::time::Duration;
+
+    use quorumlog_drills::checker::Verdict;
+
     use super::*;
+
+    const VALID_HISTORY: &str = include_str!("../../drills/src/checker/tests/good.jsonl");
+
+    /// Returns the options with which [`VALID_HISTORY`] was recorded.
+    fn options() -> Options {
+        Options {
+            recovers_within: Duration::from_secs(5),
+            goes_on_acks: 3,
+            ..Options::default()
+        }
+    }
 
     /// Writes a valid run into `dir`.
     fn write(dir: &Path) {
-        fs_err::write(dir.join(HISTORY), include_str!("tests/good.jsonl")).unwrap();
+        fs_err::write(dir.join(HISTORY), VALID_HISTORY).unwrap();
         save_options(dir, &options()).unwrap();
     }
 

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::{Invariant, Violation};
-use crate::history::{LogDump, agreeing};
+use quorumlog_drills::checker::{Invariant, Violation};
+use quorumlog_drills::history::{LogDump, agreeing};
+
 use crate::offline::{Entry, IndexFile, Item, Key, NodeFiles, Row, Stored, dump};
 
 /// Checks the files of stopped nodes, and returns the violations.

@@ -19,8 +19,6 @@ use std::path::{Path, PathBuf};
 
 use ::bytes::Bytes;
 
-use crate::history::Got;
-
 pub use error::OfflineError;
 pub use index_file::{IndexFile, Item, Key, Row};
 pub use metadata::{Identity, Mark, Vote, mark, vote};
@@ -30,6 +28,7 @@ pub use replay::{Replayed, Stored};
 pub use segment::{Entry, HEADER_BYTES as SEGMENT_HEADER_BYTES, Kind};
 
 use payload::{units, voters};
+use quorumlog_drills::history::Got;
 use replay::Replay;
 use segment::{Segment, Stop};
 

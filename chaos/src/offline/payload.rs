@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bincode::Options as _;
 use bytes::Bytes;
+use quorumlog_drills::wire::{Record, decode_records};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::bytes::Fields;
-use crate::wire::{Record, decode_records};
 
 pub const DELAY_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
 pub const TIMER_TOPIC: &str = "rmq_sys_wheel_timer";

@@ -1,7 +1,8 @@
 //! Records the offline content of a node in a history, so that the checker can verify it.
 
+use quorumlog_drills::history::{Call, LogDump, Recorder, Reply, What};
+
 use super::NodeFiles;
-use crate::history::{Call, LogDump, Recorder, Reply, What};
 
 /// Summarizes a node's log. `committed` is the last index known to be committed. The keys of later
 /// messages are listed in [`LogDump::unsure`].

@@ -10,15 +10,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use quorumlog_drills::history::Got;
+use quorumlog_drills::wire::Record;
+use quorumlog_drills::workload::got_of;
+
 use super::index_file::Key;
 use super::payload::{
     Command, DELAY_TOPIC, Expected, HALF_TOPIC, Placed, Receipt, Requeue, TIMER_TOPIC, Topic, Unit,
     Units, WriteId,
 };
 use super::segment::Entry;
-use crate::history::Got;
-use crate::wire::Record;
-use crate::workload::got_of;
 
 /// The bounds of the deduplication window. The oldest key is evicted if the window has more keys
 /// than one bound, and the key is older than that bound's time in milliseconds.

@@ -3,9 +3,8 @@
 //! All requests share one header with every known field, because a server ignores the fields that
 //! it does not need. A new request code therefore gets a plausible request without a change here.
 
+use quorumlog_drills::wire::{Frame, Message, SendForm, SendOptions, batch_body, code};
 use serde_json::{Value, json};
-
-use super::{Frame, Message, SendForm, SendOptions, batch_body, code};
 
 /// The fields that do not depend on the subject, as `name=value`.
 const CONSTANT_FIELDS: &str = "queueId=0 queueOffset=0 commitOffset=1 maxMsgNums=4 \

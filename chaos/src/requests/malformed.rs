@@ -1,8 +1,10 @@
 //! A corpus of malformed requests: invalid lengths, header encodings, headers and strings, and
 //! other protocols.
 
-use super::{HeaderKind, Message, SendOptions, frame_bytes};
-use crate::rng::Rng;
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::wire::{HeaderKind, Message, SendOptions};
+
+use super::frame_bytes;
 
 /// One malformed input with its description.
 pub struct Malformed {

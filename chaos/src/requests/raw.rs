@@ -4,9 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorumlog_drills::simulator::connect;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::simulator::connect;
 
 /// The server's reaction to raw bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! The scenario catalogue, parsed from `chaos/scenarios.tsv`. `dispatch` maps its names to code.
 
 use clap::ValueEnum;
+use quorumlog_drills::checker::Floor;
 
-use crate::checker::Floor;
-use crate::cluster::doctor::Facility;
+use crate::doctor::Facility;
 
 /// The description of a scenario.
 #[derive(Clone, Debug)]

@@ -15,11 +15,11 @@ pub mod retries;
 pub mod sizes;
 
 use bytes::BytesMut;
+use quorumlog_drills::wire::split;
+use quorumlog_drills::workload::{Node, body};
 use tokio::io::AsyncRead;
 
 use super::prelude::*;
-use crate::wire::split;
-use crate::workload::{Node, body};
 
 /// Returns a message for the run's topic, with a body derived from `key`.
 fn message(key: &str, number: usize, len: usize) -> Message {

@@ -10,19 +10,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_drills::checker;
+use quorumlog_drills::cluster::disk::{Disk, Disks};
+use quorumlog_drills::cluster::{Cluster, ClusterError, Network, Setup, Site, observe_all};
+use quorumlog_drills::history::{Event, QUORUM_LOSS, Recorder};
+use quorumlog_drills::retry::retry;
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::workload::{Client, FixedRate, Offsets, Producers, Readers, Running};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::error::{Result, ScenarioError, invalid};
 use super::verdict::Found;
-use crate::checker;
-use crate::cluster::disk::{Disk, Disks};
-use crate::cluster::{Cluster, ClusterError, Network, Setup, Site, TimerLag, observe_all};
-use crate::history::{Event, QUORUM_LOSS, Recorder};
 use crate::offline::NodeFiles;
-use crate::retry::retry;
-use crate::rng::Rng;
-use crate::workload::{Client, FixedRate, Offsets, Producers, Readers, Running};
+use crate::scenario::timer_lag::TimerLag;
 
 /// The topic of every scenario's workload. It has `QUEUES` queues.
 pub const TOPIC: &str = "chaos";

@@ -1,11 +1,12 @@
 //! Maps each scenario name of the catalogue to its implementation.
 
+use quorumlog_drills::cluster::switch::isolated;
+
 use super::error::{Result, invalid};
 use super::network::{links, partition, peers};
 use super::process::{clock, graceful, kill, pause, starve, syscall, upgrade};
 use super::storage::directory::Lack;
 use super::{Fault, Run, clients, kinds, operator, storage};
-use crate::cluster::switch::isolated;
 
 /// Runs a scenario: it starts the cluster, injects faults and checks its own properties. Faults may
 /// still be active on return. The runner then heals the cluster, drains it and checks the history.

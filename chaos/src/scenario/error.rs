@@ -1,8 +1,8 @@
 //! Errors that end a scenario early.
 
-use crate::cluster::ClusterError;
-use crate::history::HistoryError;
-use crate::workload::DrainError;
+use quorumlog_drills::cluster::ClusterError;
+use quorumlog_drills::history::HistoryError;
+use quorumlog_drills::workload::DrainError;
 
 pub type Result<T = (), E = ScenarioError> = std::result::Result<T, E>;
 

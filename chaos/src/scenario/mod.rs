@@ -19,6 +19,7 @@ mod process;
 mod refusal;
 mod runner;
 mod storage;
+mod timer_lag;
 mod verdict;
 
 pub use catalogue::{Scenario, all, find};
@@ -27,4 +28,4 @@ pub(crate) use context::fault::Fault;
 pub use runner::{RunError, Runner};
 pub use verdict::{Record, Verdict, exit_status};
 
-pub use crate::checker::Coverage;
+pub use quorumlog_drills::checker::Coverage;

@@ -1,11 +1,12 @@
 //! Operator actions under load: membership changes (O1), leadership transfers (O2), creating and
 //! deleting topics (O9), and backup and restore (O10).
 
+use quorumlog_drills::cluster::{Deployment, tool};
+use quorumlog_drills::measure::unavailable;
+use quorumlog_drills::wire::Topic;
+use quorumlog_drills::workload::got_of;
+
 use super::prelude::*;
-use crate::cluster::{Deployment, tool};
-use crate::measure::unavailable;
-use crate::wire::Topic;
-use crate::workload::got_of;
 
 /// The request code of `mqadmin electMaster`.
 const ELECT_MASTER: i32 = 1002;

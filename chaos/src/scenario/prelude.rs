@@ -7,6 +7,20 @@ pub(super) use std::sync::Arc;
 pub(super) use std::time::{Duration, Instant};
 
 pub(super) use futures_util::future::join_all;
+pub(super) use quorumlog_drills::cluster::disk::{Disk, Disks, Kind};
+pub(super) use quorumlog_drills::cluster::switch::{Cut, both, isolated, mute};
+pub(super) use quorumlog_drills::cluster::{
+    BROKER, Cluster, ClusterError, Launch, Placement, Setup, Site, View, usage,
+};
+pub(super) use quorumlog_drills::history::nanos;
+pub(super) use quorumlog_drills::measure::{leader_changes, sends, term_growth};
+pub(super) use quorumlog_drills::retry::retry;
+pub(super) use quorumlog_drills::rng::Rng;
+pub(super) use quorumlog_drills::wire::{
+    Connection, Consumer, Frame, HeaderKind, Message, Pull, SendOptions, SendOutcome, WireError,
+    code,
+};
+pub(super) use quorumlog_drills::workload::Client;
 pub(super) use tokio::io::{AsyncReadExt, AsyncWriteExt};
 pub(super) use tokio::net::TcpStream;
 pub(super) use tokio::task::JoinSet;
@@ -18,21 +32,8 @@ pub(super) use super::context::{
 };
 pub(super) use super::error::{Result, ScenarioError};
 pub(super) use super::error::{invalid, violated};
-pub(super) use crate::cluster::disk::{Disk, Disks, Kind};
-pub(super) use crate::cluster::inject::{Effect, SyscallFault};
-pub(super) use crate::cluster::switch::{Cut, both, isolated, mute};
-pub(super) use crate::cluster::{
-    BROKER, Cluster, ClusterError, Launch, Placement, Setup, Site, View, damage, usage,
-};
-pub(super) use crate::history::nanos;
-pub(super) use crate::measure::{leader_changes, sends, term_growth};
-pub(super) use crate::retry::retry;
-pub(super) use crate::rng::Rng;
-pub(super) use crate::wire::{
-    Connection, Consumer, Frame, HeaderKind, Message, Pull, SendOptions, SendOutcome, WireError,
-    code,
-};
-pub(super) use crate::workload::Client;
+pub(super) use crate::faults::damage;
+pub(super) use crate::faults::inject::{Effect, SyscallFault};
 
 pub(super) const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)

@@ -8,6 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use quorumlog_drills::checker::{Invariant, Limits, Options};
+use quorumlog_drills::cluster::disk::Disks;
+use quorumlog_drills::cluster::{Cluster, ClusterError, Placement, Site};
+use quorumlog_drills::history::{Event, FaultResult, HistoryError, Recorder, What};
+use quorumlog_drills::measure::{Measured, recovery};
+use quorumlog_drills::rng::Rng;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -15,14 +21,9 @@ use super::catalogue::Scenario;
 use super::context::Run;
 use super::dispatch::perform;
 use super::verdict::{Found, Record, Verdict};
-use crate::checker::{self, Invariant, Limits, Options};
-use crate::cluster::disk::Disks;
-use crate::cluster::doctor::{Facility, Missing};
-use crate::cluster::{Cluster, ClusterError, Placement, Site};
-use crate::history::{Event, FaultResult, HistoryError, Recorder, What};
-use crate::measure::{Measured, recovery};
+use crate::doctor::{Facility, Missing};
+use crate::file_checks;
 use crate::offline::NodeFiles;
-use crate::rng::Rng;
 
 /// Resource limits that apply at all times. They are generous and catch only leaks and runaway
 /// behaviour. `finish` applies stricter limits at the end of a run.
@@ -162,7 +163,7 @@ fn run_once(scenario: &Scenario, seed: u64, dir: &Path, server: &Path) -> Result
         run_and_finish(scenario, &mut run).await
     })?;
     let events = recorder.events()?;
-    checker::save_options(dir, &left.options)?;
+    file_checks::save_options(dir, &left.options)?;
     Ok(judge(scenario, seed, dir, left, &events))
 }
 
@@ -181,7 +182,7 @@ async fn run_and_finish(scenario: &Scenario, run: &mut Run) -> Left {
 }
 
 fn judge(scenario: &Scenario, seed: u64, dir: &Path, left: Left, events: &[Event]) -> Record {
-    let report = checker::judge(events, &left.options, &left.files);
+    let report = file_checks::judge(events, &left.options, &left.files);
     let mut found = left.found;
     found.inconclusive.extend(report.short);
     for each in &report.violations {
@@ -279,9 +280,35 @@ impl Run {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_drills::history::{Call, Reply};
+
     use super::*;
-    use crate::history::sample;
     use crate::scenario::error::ScenarioError;
+
+    fn acknowledged_send() -> [Event; 2] {
+        let send = What::Invoke(Call::Send {
+            topic: "t".to_owned(),
+            q: 0,
+            key: "k".to_owned(),
+            attempt: 1,
+            hash: 7,
+            len: 1,
+            to: "n0".to_owned(),
+            timeout_ms: 3000,
+        });
+        let stored = What::Ok(Reply::Send {
+            q: 0,
+            off: 0,
+            pos: None,
+            code: 0,
+        });
+        [(1, send), (2, stored)].map(|(t, what)| Event {
+            t,
+            a: "producer".to_owned(),
+            op: 1,
+            what,
+        })
+    }
 
     #[test]
     fn only_scenarios_that_are_named_may_be_skipped() {
@@ -299,8 +326,7 @@ mod tests {
     #[test]
     fn the_error_that_prevented_the_drain_decides_the_verdict() {
         let scenario = &crate::scenario::find("leader-kill").unwrap();
-        let send = What::Invoke(sample::send("k"));
-        let events = [(1, send), (2, sample::stored(0))].map(|(t, what)| sample::event(t, 1, what));
+        let events = acknowledged_send();
         for (error, verdict) in [
             (ScenarioError::Invalid("cause".into()), Verdict::Unjudged),
             (ScenarioError::Late("cause".into()), Verdict::Broken),

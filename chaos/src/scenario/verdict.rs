@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::error::ScenarioError;
 use super::{Coverage, Scenario};
-pub use crate::checker::Verdict;
+pub use quorumlog_drills::checker::Verdict;
 
 /// The result of one run, as stored in `result.json`.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -6,7 +6,7 @@ use quorumlog::broker::status::health::{GroupReport, State};
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Request};
 use quorumlog::protocol::codes::request as code;
-use quorumlog_chaos::cluster::View;
+use quorumlog_drills::cluster::View;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 

@@ -1,5 +1,5 @@
 //! Self-test of a local cluster. Producers send messages, a reader fetches them from every node,
-//! and the checker of `quorumlog_chaos` compares the sent messages with the messages read back.
+//! and the checker of `quorumlog_drills` compares the sent messages with the messages read back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use quorumlog::client::{ClientError, Connection, Request};
 use quorumlog::protocol::codes::request as code;
-use quorumlog_chaos::checker::{self, Options, Report};
-use quorumlog_chaos::cluster::{View, agreed_leader};
-use quorumlog_chaos::history::{Call, Event, Recorder, Reply, What};
-use quorumlog_chaos::wire::Topic;
-use quorumlog_chaos::workload::{self, Drainer, Producers, create_topic};
+use quorumlog_drills::checker::{self, Options, Report};
+use quorumlog_drills::cluster::{View, agreed_leader};
+use quorumlog_drills::history::{Call, Event, Recorder, Reply, What};
+use quorumlog_drills::wire::Topic;
+use quorumlog_drills::workload::{self, Drainer, Producers, create_topic};
 use tokio::time::sleep;
 
 use super::plan::Node;

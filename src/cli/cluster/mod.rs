@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::task::Poll;
 use std::time::Duration;
 
-use quorumlog_chaos::cluster::View;
+use quorumlog_drills::cluster::View;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -295,7 +295,7 @@ mod tests {
         ];
         let table = table.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let checked = Checked {
-            report: quorumlog_chaos::checker::check(&[], &Default::default()),
+            report: quorumlog_drills::checker::check(&[], &Default::default()),
             sent: 1000,
             nodes: vec![(View::read(&table.into()).unwrap(), Some(999))],
         };

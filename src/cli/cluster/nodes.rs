@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::cluster::ServerProcess;
+use quorumlog_drills::cluster::ServerProcess;
 use rustix::process::Signal;
 
 use super::plan::{Node, config_text};

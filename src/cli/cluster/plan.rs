@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use quorumlog_chaos::workload;
+use quorumlog_drills::workload;
 
 use crate::CliError;
 
@@ -71,7 +71,7 @@ impl Node {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    /// Converts the node to the type that the workloads of `quorumlog_chaos` use.
+    /// Converts the node to the type that the workloads of `quorumlog_drills` use.
     pub fn server(&self) -> workload::Node {
         workload::Node {
             name: self.name.clone(),

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use quorumlog_chaos::drill::modes::{self, MODES};
-use quorumlog_chaos::drill::report::Verdict;
-use quorumlog_chaos::measure::speed::Speed;
+use quorumlog_drills::drill::modes::{self, MODES};
+use quorumlog_drills::drill::report::Verdict;
+use quorumlog_drills::measure::speed::Speed;
 use serde::Serialize;
 use serde_json::json;
 use tokio::runtime::Builder;

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use quorumlog_chaos::drill::{ExternalCluster, Kind, Named};
+use quorumlog_drills::drill::{ExternalCluster, Kind, Named};
 
 use super::terminal::print_line;
 use crate::CliError;

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use quorumlog_chaos::drill::report::{
+use quorumlog_drills::drill::report::{
     Drill, Place, Report, Target, VERSION, Verdict, focus, overall,
 };
-use quorumlog_chaos::workload::Node;
+use quorumlog_drills::workload::Node;
 
 use super::terminal::{self, print_line};
 use crate::{CliError, CliResult};

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_chaos::cluster::{Placement, Site, interruption, remove_leftovers};
-use quorumlog_chaos::drill::report::{Drill, Place, Run, Target, Verdict};
-use quorumlog_chaos::drill::{
+use quorumlog_drills::cluster::{Placement, Site, interruption, remove_leftovers};
+use quorumlog_drills::drill::report::{Drill, Place, Run, Target, Verdict};
+use quorumlog_drills::drill::{
     Created, DrillError, Drilled, ExternalCluster, Group, Kind, Named, Settings, drill,
 };
 use tokio::runtime::Builder;
@@ -235,7 +235,7 @@ impl Stage {
         let dir = tempfile::Builder::new()
             .prefix("quorumlog-drill-")
             .tempdir()
-            .map_err(|source| quorumlog_chaos::cluster::ClusterError::Io {
+            .map_err(|source| quorumlog_drills::cluster::ClusterError::Io {
                 what: "creating a temporary directory".to_owned(),
                 source,
             })?;

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::sync::OnceLock;
 
-use quorumlog_chaos::drill::report::{Drill, QUANTITIES, Report, Run, Verdict};
+use quorumlog_drills::drill::report::{Drill, QUANTITIES, Report, Run, Verdict};
 
 use crate::args::Format;
 use crate::table;

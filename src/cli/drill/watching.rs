@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorumlog_chaos::drill::report::Target;
-use quorumlog_chaos::drill::{Created, Settings, Watch, Watched, watch};
+use quorumlog_drills::drill::report::Target;
+use quorumlog_drills::drill::{Created, Settings, Watch, Watched, watch};
 use tokio::runtime::Builder;
 
 use super::report::{Clock, create_output_dir, finish, places};

@@ -11,7 +11,14 @@ use self::rules::Violations;
 use self::sources::{Files, Sources};
 
 /// Source folders of the workspace's crates.
-const CRATES: [&str; 5] = ["src", "src/cli", "raft/src", "chaos/src", "chaos/sim/src"];
+const CRATES: [&str; 6] = [
+    "src",
+    "src/cli",
+    "raft/src",
+    "chaos/src",
+    "chaos/drills/src",
+    "chaos/sim/src",
+];
 
 /// The folders of `src/broker`: the shared context, and then the features.
 const BROKER: &str =

@@ -108,12 +108,12 @@ pub fn import_cycles(sources: &Sources) -> Violations {
 
 /// Only the modules in `allowed` import the test harness.
 pub fn harness_imports(sources: &Sources, allowed: &[&str]) -> Violations {
-    let harness = format!("{EXTERNAL}::quorumlog_chaos");
+    let harness = format!("{EXTERNAL}::quorumlog_drills");
     let mut imports = sources.imports();
     imports.retain(|each| is_within(&each.path, &[&harness]) && !is_within(&each.from, allowed));
     let modules = imports.iter().map(|import| import.from.join("::"));
     modules
-        .map(|module| format!("{module} imports quorumlog_chaos"))
+        .map(|module| format!("{module} imports quorumlog_drills"))
         .collect()
 }
 

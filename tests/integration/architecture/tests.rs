@@ -105,15 +105,15 @@ fn a_cycle_between_a_module_and_its_child_is_found() {
 #[test]
 fn an_import_of_the_harness_is_found_outside_its_commands() {
     let sources = parse(&[
-        ("cli/drill/mod.rs", "pub use quorumlog_chaos::Drill;"),
+        ("cli/drill/mod.rs", "pub use quorumlog_drills::Drill;"),
         ("cli/drills.rs", "use super::drill::Drill;"),
-        ("node.rs", "fn f() { quorumlog_chaos::wire::resolve() }"),
+        ("node.rs", "fn f() { quorumlog_drills::wire::resolve() }"),
     ]);
     assert_found(
         rules::harness_imports(&sources, &["cli::drill"]),
         &[
-            "cli::drills imports quorumlog_chaos",
-            "node imports quorumlog_chaos",
+            "cli::drills imports quorumlog_drills",
+            "node imports quorumlog_drills",
         ],
     );
 }

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorumlog_chaos::cluster::WallClock;
-pub use quorumlog_chaos::simulator::wall_ms as real_ms;
-use quorumlog_chaos::wire::{Connection, Message, Pull, Record};
+use quorumlog_chaos::faults::clock::WallClock;
+pub use quorumlog_drills::simulator::wall_ms as real_ms;
+use quorumlog_drills::wire::{Connection, Message, Pull, Record};
 
 use super::requests::put;
 use super::{Cluster, Setup, read_at_least};

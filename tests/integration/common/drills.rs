@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quorumlog_chaos::drill::report::Report;
-use quorumlog_chaos::wire::Frame;
+use quorumlog_drills::drill::report::Report;
+use quorumlog_drills::wire::Frame;
 
 use super::Cluster;
 use super::requests::call_ok;

@@ -10,7 +10,7 @@ use quorumlog::protocol::grpc::TransactionResolution as Resolution;
 pub use quorumlog::protocol::grpc::test_client::framed;
 use quorumlog::protocol::grpc::test_client::{Connection, Headers, Responses, headers};
 use quorumlog::protocol::grpc::{self, Code, Content, Resource, Status};
-use quorumlog_chaos::simulator;
+use quorumlog_drills::simulator;
 
 use super::wait::until_ok;
 use super::{Cluster, Setup};

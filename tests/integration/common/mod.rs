@@ -1,4 +1,4 @@
-//! Test fixtures: a cluster of broker processes on loopback, built on `quorumlog_chaos::cluster`.
+//! Test fixtures: a cluster of broker processes on loopback, built on `quorumlog_drills::cluster`.
 //!
 //! The processes are simulated in a test that is marked [`simulated`], and real in any other test.
 //! The methods panic on errors. The files of a failed test are kept for inspection.
@@ -21,12 +21,12 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_chaos::checker::{self, Options, Report};
-use quorumlog_chaos::cluster::{self, Broker, ClusterError, Placement, Site, newest_leader};
-use quorumlog_chaos::history::Recorder;
-use quorumlog_chaos::retry::retry;
-use quorumlog_chaos::wire::{Connection, Pull, Record, Route};
-use quorumlog_chaos::workload::{Drainer, Producers, Readers};
+use quorumlog_drills::checker::{self, Options, Report};
+use quorumlog_drills::cluster::{self, Broker, ClusterError, Placement, Site, newest_leader};
+use quorumlog_drills::history::Recorder;
+use quorumlog_drills::retry::retry;
+use quorumlog_drills::wire::{Connection, Pull, Record, Route};
+use quorumlog_drills::workload::{Drainer, Producers, Readers};
 use tempfile::TempDir;
 use tokio::time::Instant;
 

@@ -6,10 +6,10 @@ use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorumlog_chaos::cluster::{Broker, Deployment};
-use quorumlog_chaos::retry::retry;
+use quorumlog_drills::cluster::{Broker, Deployment};
+use quorumlog_drills::retry::retry;
 
-use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome, Topic};
+use quorumlog_drills::wire::{Connection, Message, SendOptions, SendOutcome, Topic};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::time::Instant;

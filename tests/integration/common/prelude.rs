@@ -2,8 +2,8 @@
 
 pub(crate) use std::time::Duration;
 
-pub(crate) use quorumlog_chaos::retry::retry;
-pub(crate) use quorumlog_chaos::wire::{
+pub(crate) use quorumlog_drills::retry::retry;
+pub(crate) use quorumlog_drills::wire::{
     Connection, Consumer, Frame, Message, Pull, Record, SendOptions, SendOutcome, Topic, WireError,
     code,
 };

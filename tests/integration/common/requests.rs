@@ -2,7 +2,7 @@
 //! offset queries.
 
 use quorumlog::broker::status::health::GroupReport;
-use quorumlog_chaos::wire::{
+use quorumlog_drills::wire::{
     Connection, Consumer, Frame, Message, Pull, Record, SendForm, SendOptions, SendOutcome,
     WireError, batch_body, code,
 };

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use quorumlog_chaos::retry::retry;
+use quorumlog_drills::retry::retry;
 
 /// Generous, because test machines are busy.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);

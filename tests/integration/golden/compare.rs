@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorumlog::protocol::body::MessageQueue;
 use quorumlog::protocol::body::offsets::read_rows;
 use quorumlog::protocol::body::stats::Progress;
-use quorumlog_chaos::wire::{Frame, Record, decode_records};
+use quorumlog_drills::wire::{Frame, Record, decode_records};
 use serde_json::Value;
 
 use super::transcript::{Recorded, Request};

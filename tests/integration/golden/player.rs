@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorumlog_chaos::simulator::{Stream, connect, wall_ms};
-use quorumlog_chaos::wire::{Frame, HeaderKind, split};
+use quorumlog_drills::simulator::{Stream, connect, wall_ms};
+use quorumlog_drills::wire::{Frame, HeaderKind, split};
 use quorumlog_sim::scripted::is_real_time;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::Notify;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorumlog_chaos::wire::{Frame, HeaderKind};
+use quorumlog_drills::wire::{Frame, HeaderKind};
 use serde_json::{Map, Value, json};
 
 use super::recorded::{base64, dir};

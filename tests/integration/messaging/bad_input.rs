@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::{StreamExt, stream};
-use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::malformed::{self, Malformed};
-use quorumlog_chaos::wire::{Reaction, SendForm, batch_body, poke};
+use quorumlog_chaos::requests::malformed::{self, Malformed};
+use quorumlog_chaos::requests::{Reaction, poke};
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::wire::{SendForm, batch_body};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::Instant;

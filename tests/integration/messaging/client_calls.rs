@@ -1,7 +1,7 @@
 //! Requests from the broker to a client: request-reply messages, queries from admin tools, and
 //! offset resets.
 
-use quorumlog_chaos::wire::{HeaderKind, decode_records};
+use quorumlog_drills::wire::{HeaderKind, decode_records};
 use tokio::join;
 
 use super::semantics::send;

@@ -2,7 +2,7 @@
 
 mod order;
 
-use quorumlog_chaos::wire::frame_bytes;
+use quorumlog_chaos::requests::frame_bytes;
 use tokio::time::Instant;
 
 use crate::common::prelude::*;

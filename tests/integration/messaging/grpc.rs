@@ -11,7 +11,7 @@ use std::io::Write;
 
 use futures_util::stream;
 use quorumlog::protocol::grpc::{self, Code, Command, Message, SystemProperties};
-use quorumlog_chaos::wire;
+use quorumlog_drills::wire;
 use tokio::time::Instant;
 
 use super::assert_elapsed;

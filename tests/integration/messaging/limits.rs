@@ -1,6 +1,6 @@
 //! Request limits: the largest accepted values, and the response codes beyond them.
 
-use quorumlog_chaos::wire::{SendForm, batch_body};
+use quorumlog_drills::wire::{SendForm, batch_body};
 use quorumlog_sim::scripted::FREE_BYTES;
 
 use super::semantics::send;

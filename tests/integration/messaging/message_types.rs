@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::decode_records;
+use quorumlog_drills::wire::decode_records;
 use tokio::time::Instant;
 
 use super::assert_elapsed;

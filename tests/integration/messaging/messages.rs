@@ -1,7 +1,7 @@
 //! Special messages: large, compressed, traces, filtered by SQL92, and dead-lettered by an orderly
 //! consumer.
 
-use quorumlog_chaos::wire::decode_records;
+use quorumlog_drills::wire::decode_records;
 
 use super::semantics::send;
 use crate::common::prelude::*;

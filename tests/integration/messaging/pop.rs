@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::Popped;
+use quorumlog_drills::wire::Popped;
 
 use super::retention::{KEYS, displace};
 use crate::common::prelude::*;

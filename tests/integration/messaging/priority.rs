@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use quorumlog::protocol::grpc::{self, Code};
-use quorumlog_chaos::wire::Popped;
+use quorumlog_drills::wire::Popped;
 
 use super::pop::pop;
 use super::retention::{KEYS, displace};

@@ -1,7 +1,7 @@
 //! Retention on a single broker and in master/slave mode. The chaos scenarios cover retention in
 //! groups under faults.
 
-use quorumlog_chaos::wire::decode_records;
+use quorumlog_drills::wire::decode_records;
 
 use crate::common::prelude::*;
 

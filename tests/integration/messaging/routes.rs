@@ -11,7 +11,7 @@ mod several_groups;
 use std::net::SocketAddr;
 use std::pin::pin;
 
-use quorumlog_chaos::wire::Route;
+use quorumlog_drills::wire::Route;
 use tokio::time::{Instant, timeout};
 
 use super::assert_elapsed;

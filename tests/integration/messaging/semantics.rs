@@ -1,6 +1,6 @@
 //! Queue semantics for consumers: offsets, committed offsets, tags and long polling.
 
-use quorumlog_chaos::wire::Stored;
+use quorumlog_drills::wire::Stored;
 use tokio::time::Instant;
 
 use super::assert_elapsed;

@@ -3,9 +3,10 @@
 
 use std::path::Path;
 
-use quorumlog_chaos::checker::{Invariant, Options, common_prefix, judge};
-use quorumlog_chaos::history::Recorder;
+use quorumlog_chaos::file_checks::{common_prefix, judge};
 use quorumlog_chaos::offline::{self, NodeFiles};
+use quorumlog_drills::checker::{Invariant, Options};
+use quorumlog_drills::history::Recorder;
 
 use super::copies::{copy, edit, of_kind};
 use crate::common::prelude::*;

@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use quorumlog_chaos::checker::{
-    Floor, Invariant, Options, Verdict, check, common_prefix, compare_files, run_dir, save_options,
-};
-use quorumlog_chaos::history::{Call, Event, Got, KEPT, MAJORITY, NODE, Recorder, Reply, What};
+use quorumlog_chaos::file_checks::{common_prefix, compare_files, run_dir, save_options};
 use quorumlog_chaos::offline::{self, NodeFiles};
-use quorumlog_chaos::workload::{Drainer, Node, body};
+use quorumlog_drills::checker::{Floor, Invariant, Options, Verdict, check};
+use quorumlog_drills::history::{Call, Event, Got, KEPT, MAJORITY, NODE, Recorder, Reply, What};
+use quorumlog_drills::workload::{Drainer, Node, body};
 use tokio::task::JoinHandle;
 
 use super::copies::{edit, of_kind};

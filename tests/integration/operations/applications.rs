@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use quorumlog_chaos::cluster::Deployment;
-use quorumlog_chaos::drill::report::{Run, Verdict};
+use quorumlog_drills::cluster::Deployment;
+use quorumlog_drills::drill::report::{Run, Verdict};
 
 use crate::common::drills::read_report;
 use crate::common::prelude::*;

@@ -9,7 +9,7 @@ mod upgrades;
 
 use std::process::Stdio;
 
-use quorumlog_chaos::cluster::Deployment;
+use quorumlog_drills::cluster::Deployment;
 use tempfile::TempDir;
 use tokio::process::Command;
 

@@ -11,9 +11,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quorumlog::protocol::codes::request::SET_MAINTENANCE;
-use quorumlog_chaos::cluster::Network;
-use quorumlog_chaos::drill::report::{Drill, Report, Verdict};
-use quorumlog_chaos::drill::{ExternalCluster, Verb};
+use quorumlog_drills::cluster::Network;
+use quorumlog_drills::drill::report::{Drill, Report, Verdict};
+use quorumlog_drills::drill::{ExternalCluster, Verb};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::common::drills::{PAUSE, assert_nothing_left, group_file, read_report};

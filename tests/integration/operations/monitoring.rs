@@ -5,7 +5,7 @@ mod losses;
 
 use std::net::SocketAddr;
 
-use quorumlog_chaos::wire::{SendForm, batch_body};
+use quorumlog_drills::wire::{SendForm, batch_body};
 use tokio::time::Instant;
 
 use crate::common::prelude::*;

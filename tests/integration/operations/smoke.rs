@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorumlog_chaos::checker;
+use quorumlog_chaos::file_checks;
 use quorumlog_chaos::scenario::{self, Runner, Verdict};
 
 use crate::common::prelude::*;
@@ -18,7 +18,7 @@ fn a_recorded_run_is_checked_again_with_the_same_coverage() {
     let record = runner.run(&scenario, 1).expect("a recorded run");
     assert_eq!(record.verdict, Verdict::Held, "{record:#?}");
     assert_eq!(record.coverage.dumps, scenario.nodes, "{record:#?}");
-    let again = checker::run_dir(&record.dir).expect("a run's directory");
+    let again = file_checks::run_dir(&record.dir).expect("a run's directory");
     assert!(again.is_green(), "{again}");
     assert_eq!(again.coverage, record.coverage);
 }

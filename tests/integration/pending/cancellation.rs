@@ -1,6 +1,6 @@
 //! Cancellation of timer messages with `TIMER_DEL_UNIQKEY`.
 
-use quorumlog_chaos::simulator::wall_ms;
+use quorumlog_drills::simulator::wall_ms;
 
 use super::{TOPIC, keys_in, message, send, start, try_send};
 use crate::common::prelude::*;

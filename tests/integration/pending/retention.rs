@@ -1,7 +1,7 @@
 //! Pending messages are copied out of deleted segments, and their total size is bounded.
 
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::decode_records;
+use quorumlog_drills::wire::decode_records;
 use tokio::time::Instant;
 
 use super::{PATIENCE, TOPIC, keys_in, message, send, start, try_send};

@@ -1,8 +1,8 @@
 //! Open transactions: their fair shares, their cleanup, and their administration.
 
 use futures_util::future::join_all;
-use quorumlog_chaos::cluster::usage::processor_time;
-use quorumlog_chaos::wire::decode_records;
+use quorumlog_drills::cluster::usage::processor_time;
+use quorumlog_drills::wire::decode_records;
 
 use super::{PATIENCE, TOPIC, keys_in, message, send, start, try_send};
 use crate::common::prelude::*;

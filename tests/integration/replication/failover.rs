@@ -4,7 +4,7 @@
 mod abandoned;
 mod placement;
 
-use quorumlog_chaos::measure::{recovery_after, sends};
+use quorumlog_drills::measure::{recovery_after, sends};
 use tokio::time::Instant;
 
 use crate::common::prelude::*;

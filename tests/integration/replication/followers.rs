@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
-use quorumlog_chaos::simulator::connect;
-use quorumlog_chaos::wire::{HeaderKind, split};
+use quorumlog_drills::simulator::connect;
+use quorumlog_drills::wire::{HeaderKind, split};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::prelude::*;

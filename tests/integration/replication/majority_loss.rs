@@ -3,8 +3,8 @@
 
 use futures_util::future::join_all;
 use quorumlog::protocol::codes::response::RPC_TIME_OUT;
-use quorumlog_chaos::history::{Call, Event, QUORUM_LOSS, What};
-use quorumlog_chaos::workload::Producers;
+use quorumlog_drills::history::{Call, Event, QUORUM_LOSS, What};
+use quorumlog_drills::workload::Producers;
 
 use crate::common::prelude::*;
 

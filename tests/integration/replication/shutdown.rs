@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_chaos::history::{Call, Reply, What};
-use quorumlog_chaos::workload::Producers;
+use quorumlog_drills::history::{Call, Reply, What};
+use quorumlog_drills::workload::Producers;
 
 use crate::common::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use quorumlog_chaos::workload::SendResult;
+use quorumlog_drills::workload::SendResult;
 
 use super::document::Runbook;
 use super::site::{Mode, PAIR, Site};

@@ -1,6 +1,6 @@
 //! Procedures for a master and its slaves.
 
-use quorumlog_chaos::workload::SendResult;
+use quorumlog_drills::workload::SendResult;
 
 use super::document::Runbook;
 use super::site::{Mode, PAIR, Site};

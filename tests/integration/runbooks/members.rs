@@ -1,6 +1,6 @@
 //! Adding and removing replicas.
 
-use quorumlog_chaos::workload::SendResult;
+use quorumlog_drills::workload::SendResult;
 
 use super::document::Runbook;
 use super::site::{Mode, PAIR, Site, controller_keys};

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use quorumlog_chaos::cluster::View;
+use quorumlog_drills::cluster::View;
 
 use super::document::Runbook;
 use super::site::{Mode, Site};

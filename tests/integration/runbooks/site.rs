@@ -6,8 +6,8 @@ use std::ops::{Deref, DerefMut, Range};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use quorumlog_chaos::cluster::Deployment;
-use quorumlog_chaos::workload::{Application, Audit, SendResult, Sent};
+use quorumlog_drills::cluster::Deployment;
+use quorumlog_drills::workload::{Application, Audit, SendResult, Sent};
 use tempfile::TempDir;
 
 use crate::common::keep_if_failing;

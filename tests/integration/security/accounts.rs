@@ -1,7 +1,7 @@
 //! The first admin, weak passwords, and the audit lines of changes.
 
 use quorumlog::config::Config;
-use quorumlog_chaos::wire::Identity;
+use quorumlog_drills::wire::Identity;
 
 use super::fixture::*;
 use crate::common::prelude::*;

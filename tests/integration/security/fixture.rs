@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorumlog_chaos::wire::{Identity, Signer, Subject};
+use quorumlog_chaos::requests::Subject;
+use quorumlog_drills::wire::{Identity, Signer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use quorumlog::config::{ClientConfig, Config, NameServerConfig, TlsMode};
-use quorumlog_chaos::wire::{Identity, Signer};
+use quorumlog_drills::wire::{Identity, Signer};
 
 use super::fixture::{prepare, run};
 use crate::common::prelude::*;

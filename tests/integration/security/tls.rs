@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use quorumlog::config::{ClientTlsConfig, IdentityFiles};
-use quorumlog_chaos::wire::Identity;
+use quorumlog_drills::wire::Identity;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SignatureAlgorithm,
 };

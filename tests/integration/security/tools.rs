@@ -3,9 +3,9 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
-use quorumlog_chaos::cluster::Balancer;
-use quorumlog_chaos::drill::report::Verdict;
-use quorumlog_chaos::wire::Identity;
+use quorumlog_drills::cluster::Balancer;
+use quorumlog_drills::drill::report::Verdict;
+use quorumlog_drills::wire::Identity;
 
 use super::fixture::*;
 use super::tls::{self, ECDSA};

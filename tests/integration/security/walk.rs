@@ -11,8 +11,9 @@ use std::panic::AssertUnwindSafe;
 
 use futures_util::{StreamExt, stream};
 use quorumlog::protocol::codes::request::ALL;
-use quorumlog_chaos::cluster::peer_handshake::{self, Answer, Hello};
-use quorumlog_chaos::wire::{Identity, Subject};
+use quorumlog_chaos::requests::Subject;
+use quorumlog_chaos::requests::peer_handshake::{self, Answer, Hello};
+use quorumlog_drills::wire::Identity;
 
 use super::fixture::*;
 use crate::common::prelude::*;

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorumlog_chaos::offline::{self, Entry, NodeFiles, SEGMENT_HEADER_BYTES, Stored};
-use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::workload::body;
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::workload::body;
 
 use crate::common::prelude::*;
 use crate::offline::copies;

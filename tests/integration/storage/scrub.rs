@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Stdio;
 
-use quorumlog_chaos::cluster::disk::{Disk, DiskHome, Kind};
+use quorumlog_drills::cluster::disk::{Disk, DiskHome, Kind};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 

@@ -9,8 +9,6 @@
 //! which the history takes 1,989 MiB (see `tests/scale.rs`).
 
 mod check;
-mod directory;
-mod files;
 mod index;
 mod invariant;
 mod nodes;
@@ -22,8 +20,6 @@ mod rules;
 mod tests;
 
 pub use check::check;
-pub use directory::{RunDirError, judge, run_dir, save_options};
-pub use files::{common_prefix, compare_files};
 pub use invariant::Invariant;
 pub use options::{Floor, Limits, Options};
 pub use report::{Coverage, Report, Verdict, Violation};

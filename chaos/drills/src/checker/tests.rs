@@ -17,7 +17,7 @@ use crate::history::{
 use good::{History, end, good, is_ok, number, set, start};
 
 /// Returns the options with which the valid history was recorded.
-pub(super) fn options() -> Options {
+fn options() -> Options {
     Options {
         recovers_within: Duration::from_secs(5),
         goes_on_acks: 3,

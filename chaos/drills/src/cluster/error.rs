@@ -108,19 +108,20 @@ pub enum ClusterError {
 }
 
 impl ClusterError {
-    pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> ClusterError {
+    /// Returns a function that adds the operation or resource `what` to an I/O error.
+    pub fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> ClusterError {
         let what = what.into();
         |source| ClusterError::Io { what, source }
     }
 
     /// Creates an error for an operation that succeeded but had an unexpected result.
-    pub(crate) fn wrong(what: impl Into<String>, why: impl Into<String>) -> ClusterError {
+    pub fn wrong(what: impl Into<String>, why: impl Into<String>) -> ClusterError {
         ClusterError::io(what)(std::io::Error::other(why.into()))
     }
 
     /// Returns whether the group under test caused the error, rather than the machine or the
     /// harness.
-    pub(crate) fn is_group_failure(&self) -> bool {
+    pub fn is_group_failure(&self) -> bool {
         matches!(
             self,
             ClusterError::Ended { .. }

@@ -38,7 +38,7 @@ impl From<Node> for Observed {
 }
 
 /// Observes `nodes` until the returned tasks are dropped.
-pub(crate) fn observe_all(nodes: Vec<Observed>, recorder: &Arc<Recorder>) -> JoinSet<()> {
+pub fn observe_all(nodes: Vec<Observed>, recorder: &Arc<Recorder>) -> JoinSet<()> {
     let observe = |node| observe(node, Arc::clone(recorder));
     nodes.into_iter().map(observe).collect()
 }

@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_drill_is_skipped_if_it_would_silence_itself_or_leave_a_witness_running() {
-        let example = include_str!("../../../conf/drill-group.conf");
+        let example = include_str!("../../../../conf/drill-group.conf");
         let external = parse(&example.replace("10.0.0.", "203.0.113.")).unwrap();
         assert_eq!(external.name_servers.len(), 3);
         assert_eq!(external.lacks(Kind::SilentMachine), None);

@@ -161,7 +161,7 @@ impl Connection {
     }
 
     /// Sets the header encoding of subsequent requests.
-    pub(crate) fn with_headers(mut self, kind: HeaderKind) -> Connection {
+    pub fn with_headers(mut self, kind: HeaderKind) -> Connection {
         self.kind = kind;
         self
     }
@@ -193,13 +193,13 @@ impl Connection {
     }
 
     /// Closes the socket, and fails all pending requests.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.tasks.iter().for_each(JoinHandle::abort);
         *self.shared.waiting() = None;
     }
 
     /// Waits until the connection closes. Returns false if it is still open after `timeout`.
-    pub(crate) async fn wait_closed(&self, timeout: Duration) -> bool {
+    pub async fn wait_closed(&self, timeout: Duration) -> bool {
         let mut closed = self.closed.clone();
         // A channel error means that the reader task has ended, so the connection is closed too.
         tokio::time::timeout(timeout, closed.wait_for(Option::is_some))

@@ -42,7 +42,7 @@ impl From<&Arc<Recorder>> for Environment {
 }
 
 /// The consumer group used for all recorded pulls.
-pub(crate) const READERS: &str = "chaos_readers";
+pub const READERS: &str = "chaos_readers";
 
 /// A recording client of one node. It is one actor in the history, so its requests are sequential.
 pub struct Client {

@@ -20,8 +20,11 @@ const WRITES_PER_READ: u64 = 5;
 /// Parameters of the probe.
 #[derive(Clone, Debug)]
 pub struct FixedRate {
+    /// The nodes, which receive the sends in turn.
     pub nodes: Vec<Node>,
+    /// The topic, which must exist.
     pub topic: String,
+    /// The number of queues of the topic.
     pub queues: i32,
     /// Interval between two sends, across all nodes.
     pub every: Duration,
@@ -34,6 +37,7 @@ pub struct FixedRate {
 }
 
 impl FixedRate {
+    /// Starts the probe. Without nodes, it sends nothing.
     pub fn start(&self, environment: impl Into<Environment>) -> Running {
         let mut running = Running::new();
         if !self.nodes.is_empty() {

@@ -25,17 +25,29 @@ pub fn body(key: &str, len: usize) -> Bytes {
 
 /// The corruption of a body.
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub(crate) enum BodyError {
+pub enum BodyError {
+    /// The body does not start with a key and a length.
     #[error("no header")]
     NoHeader,
+    /// The length differs from the length in the header.
     #[error("{len} bytes instead of {expected}")]
-    Length { len: usize, expected: usize },
+    Length {
+        /// The length of the body, in bytes.
+        len: usize,
+        /// The length in the header, in bytes.
+        expected: usize,
+    },
+    /// The byte at this offset is wrong.
     #[error("byte {0} differs")]
     Byte(usize),
 }
 
 /// Verifies a body and returns its key.
-pub(crate) fn key_of(got: &[u8]) -> Result<String, BodyError> {
+///
+/// # Errors
+///
+/// Fails if the body is malformed or damaged.
+pub fn key_of(got: &[u8]) -> Result<String, BodyError> {
     let (key, expected) = header(got).ok_or(BodyError::NoHeader)?;
     let len = got.len();
     if len != expected {

@@ -17,10 +17,14 @@ const PAUSE: Duration = Duration::from_millis(30);
 
 /// Each node gets one connection for each queue. A connection writes a burst of sends, and then
 /// waits for their outcomes.
-pub(crate) struct Pipelines {
+pub struct Pipelines {
+    /// The nodes that receive the sends.
     pub nodes: Vec<Node>,
+    /// The topic, which must exist.
     pub topic: String,
+    /// The number of queues of the topic.
     pub queues: i32,
+    /// The timeout of each send.
     pub timeout: Duration,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_chaos::checker::Coverage;
+use quorumlog_drills::checker::Coverage;
 use serde::{Deserialize, Serialize};
 
 /// Numbers of faults and operations in a run of the Raft world. A sweep uses them to check its

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use quorumlog_chaos::offline::{SEGMENT_HEADER_BYTES, Vote, vote};
-use quorumlog_chaos::workload::hash;
+use quorumlog_drills::workload::hash;
 use quorumlog_raft::env::faulty::FaultyFiles;
 
 use super::verdict::{Verdict, violated};

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use quorumlog_chaos::checker::{self, Options};
-use quorumlog_chaos::history::{Call, Reply, What};
-use quorumlog_chaos::wire::Record;
-use quorumlog_chaos::workload::got_of;
+use quorumlog_drills::checker::{self, Options};
+use quorumlog_drills::history::{Call, Reply, What};
+use quorumlog_drills::wire::Record;
+use quorumlog_drills::workload::got_of;
 
 use crate::check::counts::Counts;
 use crate::check::verdict::{Verdict, Violation, violated};

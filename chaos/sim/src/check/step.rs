@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use quorumlog::store::ClockState;
-use quorumlog_chaos::history::{NODE, Recorder, WIPE};
 use quorumlog_chaos::offline::Vote;
+use quorumlog_drills::history::{NODE, Recorder, WIPE};
 use quorumlog_raft::{Role, Status};
 
 use super::disks::{durable_copies, durable_vote, holds_log_end};

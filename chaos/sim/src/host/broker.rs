@@ -8,7 +8,7 @@ use quorumlog::broker::Node;
 use quorumlog::node::RunningNode;
 use quorumlog::protocol::filter::Filter;
 use quorumlog::store::{ClockState, ReadLimits, ReadOutcome, Store, StoreError};
-use quorumlog_chaos::wire::{Record, RecordError, decode_records};
+use quorumlog_drills::wire::{Record, RecordError, decode_records};
 use quorumlog_raft::{Group, Role, Status};
 
 /// The reason why a node did not return the records of a queue.

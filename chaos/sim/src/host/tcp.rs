@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 use quorumlog_raft::env::{
     BoundPort, ClientListener, ClientSocket, Net, PeerListener, PeerStream, Ports, Resolver,
 };

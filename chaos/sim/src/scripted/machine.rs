@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorumlog_chaos::simulator::{self, SimulatedProcess, Simulator, Stream};
+use quorumlog_drills::simulator::{self, SimulatedProcess, Simulator, Stream};
 use quorumlog_raft::Level;
 use quorumlog_raft::env::{Env, WriterMode};
 use rustix::process::Signal;

@@ -1,7 +1,7 @@
 //! Scripted tests on virtual time.
 //!
 //! A scripted test is an ordinary `async` test that starts servers with the harness of
-//! `quorumlog-chaos`. [`test()`] replaces the operating system below that harness: the servers run
+//! `quorumlog-drills`. [`test()`] replaces the operating system below that harness: the servers run
 //! in this thread, on a simulated loopback network on which a segment takes 1 ms. Configuration
 //! files, logs and data directories are real files, so the test can read and change them. Disk
 //! operations take no time.

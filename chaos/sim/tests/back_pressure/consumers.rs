@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use quorumlog::protocol::message::split_records;
-use quorumlog_chaos::wire::{Pull, Subject};
+use quorumlog_chaos::requests::Subject;
+use quorumlog_drills::wire::Pull;
 use quorumlog_sim::host::tcp::Interface;
 
 use super::*;

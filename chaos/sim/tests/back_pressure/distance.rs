@@ -1,6 +1,6 @@
 //! Latency and throughput between zones.
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 use quorumlog_sim::host::tcp::Zones;
 
 use super::*;

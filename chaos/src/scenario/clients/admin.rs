@@ -1,9 +1,10 @@
 //! Malicious admin requests (R8): commands that would modify files, and names that are
 //! file paths.
 
+use quorumlog_drills::wire::Topic;
+
 use super::neighbour::Neighbour;
 use crate::scenario::prelude::*;
-use crate::wire::Topic;
 
 /// Topic for a message that is not recorded in the history.
 const KEYS_TOPIC: &str = "keys";

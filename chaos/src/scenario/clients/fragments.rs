@@ -1,10 +1,11 @@
 //! Fragmented requests (R6): many connections send their requests one byte at a time, interleaved.
 //! The checker verifies that each message is stored intact.
 
+use quorumlog_drills::workload::{Dial, Environment};
+
 use super::neighbour::Neighbour;
 use super::{message, send_until_stored};
 use crate::scenario::prelude::*;
-use crate::workload::{Dial, Environment};
 
 const CONNECTIONS: usize = 48;
 const REQUESTS: usize = 12;

@@ -1,9 +1,10 @@
 //! A well-behaved client that keeps sending while other clients misbehave. This module checks its
 //! latency and that every send gets a response. The checker verifies its messages.
 
-use crate::measure::{End, Measured, Sample};
+use quorumlog_drills::measure::{End, Measured, Sample};
+use quorumlog_drills::workload::{FixedRate, Running};
+
 use crate::scenario::prelude::*;
-use crate::workload::{FixedRate, Running};
 
 /// Prefix of the client's actor names.
 const NAME: &str = "neighbour";

@@ -4,9 +4,9 @@
 use futures_util::stream::{self, StreamExt as _};
 
 use super::neighbour::{Neighbour, bounded_growth};
+use crate::requests::malformed::{self, Malformed};
+use crate::requests::{Reaction, poke};
 use crate::scenario::prelude::*;
-use crate::wire::malformed::{self, Malformed};
-use crate::wire::{Reaction, poke};
 
 const CONCURRENCY: usize = 16;
 const ANSWER_WITHIN: Duration = secs(15);

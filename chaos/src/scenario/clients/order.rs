@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 
-use crate::history::{Call, What};
+use quorumlog_drills::history::{Call, What};
+use quorumlog_drills::workload::Pipelines;
+
 use crate::scenario::prelude::*;
-use crate::workload::Pipelines;
 
 const PIPELINED_QUEUES: i32 = 2;
 /// The response code `SYSTEM_BUSY`, which refuses a write for its number or for a full window.
@@ -62,7 +63,7 @@ async fn require_order(run: &mut Run, queue: i32) -> Result {
             return Ok(());
         }
         for record in &pulled.records {
-            let key = crate::workload::got_of(record, TOPIC, queue).key;
+            let key = quorumlog_drills::workload::got_of(record, TOPIC, queue).key;
             let (burst, place) = Pipelines::place_of(&key).ok_or_else(|| violated(&key))?;
             let before = latest.insert(burst.to_owned(), place);
             run.require(before < Some(place), || {

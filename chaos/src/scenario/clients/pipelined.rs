@@ -2,13 +2,13 @@
 //! for a while.
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_drills::wire::classify;
 use tokio::net::tcp::OwnedReadHalf;
 
 use super::neighbour::Neighbour;
 use super::next_frame;
 use super::sizes::end_of;
 use crate::scenario::prelude::*;
-use crate::wire::classify;
 
 const REQUESTS: usize = 10_000;
 const SENDS_TOPIC: &str = "pipelined";

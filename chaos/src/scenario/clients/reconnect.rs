@@ -1,9 +1,10 @@
 //! Thundering herd (R7): the leader is killed with a thousand clients connected, and all of them
 //! reconnect to the other nodes at the same time.
 
+use quorumlog_drills::workload::Node;
+
 use super::{message, send_until_stored};
 use crate::scenario::prelude::*;
-use crate::workload::Node;
 
 const CLIENTS: usize = 1000;
 const CONCURRENCY: usize = 50;

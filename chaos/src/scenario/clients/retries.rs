@@ -1,8 +1,9 @@
 //! Retries after an unknown outcome (R9). A send is retried with the same key after a timeout, a
 //! paused majority or a leader kill.
 
+use quorumlog_drills::measure::End;
+
 use super::{message, send_until_stored};
-use crate::measure::End;
 use crate::scenario::prelude::*;
 
 const CUT: usize = 200;

@@ -2,10 +2,10 @@
 //! every request type on every node.
 
 use bytes::Bytes;
+use quorumlog_drills::wire::{SendForm, batch_body};
 
 use super::neighbour::Neighbour;
 use crate::scenario::prelude::*;
-use crate::wire::{SendForm, batch_body};
 
 const TOPIC: &str = "sizes";
 const BODY_MAX: usize = 4 * 1024 * 1024;

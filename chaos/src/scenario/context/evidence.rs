@@ -1,7 +1,8 @@
 //! Assertions on an interval of a running scenario's history.
 
+use quorumlog_drills::measure::{sends, term_growth};
+
 use super::Run;
-use crate::measure::{sends, term_growth};
 use crate::scenario::error::Result;
 
 impl Run {

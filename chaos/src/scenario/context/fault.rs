@@ -4,9 +4,10 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use quorumlog_drills::cluster::switch::{Cut, leaves_majority};
+use quorumlog_drills::history::{FaultResult, KEPT, MAJORITY, Recorder};
+
 use super::Run;
-use crate::cluster::switch::{Cut, leaves_majority};
-use crate::history::{FaultResult, KEPT, MAJORITY, Recorder};
 use crate::scenario::error::Result;
 
 /// A reversible fault.

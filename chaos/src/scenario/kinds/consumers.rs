@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_drills::wire::Popped;
+
 use super::steps::{
     Answered, CLOCK_ERROR, Counts, GROUP, MESSAGES, TOPIC, all_with_kill, ask, follower,
     kill_leader, number_of, sends, start, with_kill,
 };
 use crate::scenario::prelude::*;
-use crate::wire::Popped;
 
 const INVISIBLE: Duration = secs(8);
 

@@ -1,8 +1,9 @@
 //! Helpers for the message type scenarios: request batches interrupted by a leader kill, and
 //! delivery counts.
 
+use quorumlog_drills::wire::Record;
+
 use crate::scenario::prelude::*;
-use crate::wire::Record;
 
 pub const TOPIC: &str = "kinds";
 pub const GROUP: &str = "kinds_group";

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_drills::wire::Record;
 use tokio::sync::watch;
 
 use super::steps::{
@@ -9,7 +10,6 @@ use super::steps::{
     number_of, sends, start, with_kill,
 };
 use crate::scenario::prelude::*;
-use crate::wire::Record;
 
 /// Delivery delay. It is long enough for the kills that must precede the delivery.
 const DELAY: Duration = secs(10);

@@ -1,8 +1,9 @@
 //! Degraded links (N8 to N11): delayed, lost, reordered or duplicated packets, low bandwidth,
 //! connection resets and half-open connections.
 
-use crate::cluster::switch::End;
-use crate::cluster::{Queued, Treatment};
+use quorumlog_drills::cluster::switch::End;
+
+use crate::faults::nfq::{Queued, Treatment};
 use crate::scenario::prelude::*;
 
 /// Duration of a link fault.
@@ -18,7 +19,7 @@ async fn under(run: &mut Run, treatment: Treatment) -> Result<u64> {
     let mut queues = Vec::new();
     for at in 0..3 {
         let (seed, others) = (run.rng.next_u64(), [(at + 1) % 3, (at + 2) % 3]);
-        queues.push(run.network()?.treat(at, &others, treatment, seed)?);
+        queues.push(Queued::start(run.network()?, at, &others, treatment, seed)?);
     }
     let acks = run.acknowledged_in(FOR).await;
     let sum = |count: fn(&Queued) -> u64| queues.iter().map(count).sum::<u64>();

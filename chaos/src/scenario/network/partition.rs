@@ -1,8 +1,9 @@
 //! Network partitions (N1 to N7). The bridge between the namespaces drops packets without resetting
 //! connections.
 
-use crate::cluster::switch::{End, deaf};
-use crate::measure::{acknowledged, leaders};
+use quorumlog_drills::cluster::switch::{End, deaf};
+use quorumlog_drills::measure::{acknowledged, leaders};
+
 use crate::scenario::prelude::*;
 use crate::scenario::refusal::{OF_LEADER, require_refusals, without_majority};
 

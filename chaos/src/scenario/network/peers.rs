@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::strangers;
-use crate::cluster::peer_handshake::{call, frame};
-use crate::cluster::proxy::Proxy;
+use crate::faults::proxy::Proxy;
+use crate::requests::peer_handshake::{call, frame};
 use crate::scenario::prelude::*;
 
 /// How long a route may still name a former leader.

@@ -1,7 +1,7 @@
 //! Connections to the peer port from non-members: handshakes with wrong identities, requests
 //! without a handshake, and random bytes. All must be rejected.
 
-use crate::cluster::peer_handshake::{Answer, HELLO, Hello, VERSION, call, frame};
+use crate::requests::peer_handshake::{Answer, HELLO, Hello, VERSION, call, frame};
 use crate::scenario::prelude::*;
 
 /// Frame types of requests: vote, pre-vote, append, stream append, transfer and call.

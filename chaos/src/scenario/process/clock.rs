@@ -2,9 +2,10 @@
 //! and a jump must not lose or duplicate a delayed message. The simulation covers monotonic clock
 //! drift (C3).
 
-use crate::cluster::WallClock;
+use quorumlog_drills::wire::Record;
+
+use crate::faults::clock::WallClock;
 use crate::scenario::prelude::*;
-use crate::wire::Record;
 
 const HOUR: Duration = secs(3600);
 const TEN_YEARS: Duration = secs(10 * 365 * 24 * 3600);

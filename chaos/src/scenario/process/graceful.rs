@@ -1,6 +1,7 @@
 //! Graceful shutdown with SIGTERM: of the leader (P10), and of all nodes in turn (P11).
 
-use crate::measure::{End, recovery_after, unavailable};
+use quorumlog_drills::measure::{End, recovery_after, unavailable};
+
 use crate::scenario::prelude::*;
 
 /// Time allowed from SIGTERM to the next acknowledgement. The goal on an idle machine is 500 ms.

@@ -1,9 +1,10 @@
 //! Process pauses with SIGSTOP (P6 to P9): of the leader, the followers or all nodes, and repeated
 //! short pauses of the leader. A pause simulates a suspended virtual machine.
 
+use quorumlog_drills::workload::group;
+
 use crate::scenario::prelude::*;
 use crate::scenario::refusal::without_majority;
-use crate::workload::group;
 
 /// Length of a pause, in milliseconds, after which another node is certainly the leader.
 const OTHERS_LEAD_AFTER: u64 = 700;

@@ -1,6 +1,7 @@
 //! Nodes with too little memory or CPU time (P12), and nodes whose Raft core fails (P13).
 
-use crate::cluster::cgroup::Cgroup;
+use quorumlog_drills::cluster::cgroup::Cgroup;
+
 use crate::scenario::prelude::*;
 
 /// Additional memory in bytes that the leader may touch before it is killed.

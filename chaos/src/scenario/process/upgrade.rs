@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::doctor::older_program;
-use crate::cluster::tool;
-use crate::history::{Call, Event, What};
+use quorumlog_drills::cluster::tool;
+use quorumlog_drills::history::{Call, Event, What};
+
+use crate::doctor::older_program;
 use crate::scenario::operator::hand_over;
 use crate::scenario::prelude::*;
 

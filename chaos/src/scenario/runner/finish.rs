@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::cluster::damage::copy_dir;
-use crate::cluster::usage::{self, Usage};
+use quorumlog_drills::cluster::usage::{self, Usage};
+use quorumlog_drills::workload::Drainer;
+
+use crate::faults::damage::copy_dir;
 use crate::offline;
 use crate::scenario::context::{QUEUES, Run, TOPIC, wait_until};
 use crate::scenario::error::{Result, ScenarioError, violated};
-use crate::workload::Drainer;
 
 /// Number of messages that a healed cluster must acknowledge.
 const PROGRESS: u64 = 50;
@@ -78,7 +79,7 @@ fn read_files(run: &mut Run) -> Result {
         run.files.push(offline::read(&kept).map_err(violated)?);
     }
     // Every acknowledged message is on a majority.
-    let common = crate::checker::common_prefix(&run.files);
+    let common = crate::file_checks::common_prefix(&run.files);
     for (at, files) in run.files.iter().enumerate() {
         let queues = [(TOPIC, QUEUES)];
         offline::record(&run.recorder, &cluster[at].name, files, &queues, common);

@@ -4,7 +4,7 @@
 use super::damage::start_sealed;
 use super::readback::read_all;
 use super::{kill_one, note_loss, require_no_leader, start};
-use crate::cluster::damage::VoteDamage;
+use crate::faults::damage::VoteDamage;
 use crate::scenario::prelude::*;
 
 const GROUP: &str = "chaos_damage";

@@ -4,7 +4,7 @@
 
 use super::readback::{read_all, read_back};
 use super::{kill_one, refuses_to_start, small_segments, start_large, wait_segments, wipe};
-use crate::cluster::damage::{Entry, Segment};
+use crate::faults::damage::{Entry, Segment};
 use crate::scenario::prelude::*;
 
 /// Number of segments that must be sealed before the fault.

@@ -2,14 +2,15 @@
 //! immediately without acknowledging the data. A failed read fails only one request. An interrupted
 //! or short call is retried.
 
+use quorumlog_drills::cluster::disk::DiskHome;
+use quorumlog_drills::cluster::tool;
+
 use super::readback::{read_all, read_back};
 use super::{
     DIRECT_IO, exits_with_error, kill_one, may_exit, note_loss, small_segments, start_large,
     start_on_disks, wait_segments, wipe,
 };
-use crate::cluster::disk::DiskHome;
-use crate::cluster::fsync_fail_disk::{FsyncFailDisk, Writeback};
-use crate::cluster::tool;
+use crate::faults::fsync_fail_disk::{FsyncFailDisk, Writeback};
 use crate::scenario::prelude::*;
 
 /// The system calls that write the log.

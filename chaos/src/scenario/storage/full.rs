@@ -1,9 +1,10 @@
 //! Full disks (D17, D18). A node with a full disk gives definite refusals, does not affect other
 //! nodes, and recovers when space is freed.
 
+use quorumlog_drills::history::{Event, What};
+
 use super::readback::{read_all, read_through, require_all};
 use super::{may_exit, require_no_leader, segments, start_large, wait_segments};
-use crate::history::{Event, What};
 use crate::scenario::prelude::*;
 
 async fn start_on_disks(run: &mut Run) -> Result {

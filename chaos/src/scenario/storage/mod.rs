@@ -15,9 +15,10 @@ pub mod tail;
 pub mod trial;
 pub mod witness;
 
+use quorumlog_drills::history::{NODE, WIPE};
+
 use super::prelude::*;
-use crate::cluster::damage::{segments as segment_files, wipe_dir};
-use crate::history::{NODE, WIPE};
+use crate::faults::damage::{segments as segment_files, wipe_dir};
 
 const DIRECT_IO: &str = "commitLogDirectIo";
 

@@ -2,7 +2,7 @@
 //! this, because the page cache survives it.
 
 use super::start_on_disks;
-use crate::cluster::damage::read_node;
+use crate::faults::damage::read_node;
 use crate::scenario::prelude::*;
 
 async fn start(run: &mut Run) -> Result {

@@ -1,9 +1,10 @@
 //! Reads all messages from a node with damaged files. The node must serve each message intact or
 //! return an error.
 
+use quorumlog_drills::wire::Pulled;
+use quorumlog_drills::workload;
+
 use crate::scenario::prelude::*;
-use crate::wire::Pulled;
-use crate::workload;
 
 const WITHIN: Duration = secs(3);
 

@@ -4,7 +4,7 @@
 use std::os::unix::process::ExitStatusExt as _;
 
 use super::{kill_one, small_segments, wait_segments, wipe};
-use crate::cluster::doctor::older_program;
+use crate::doctor::older_program;
 use crate::scenario::prelude::*;
 
 /// The text that a node logs when it installs a snapshot.
@@ -267,7 +267,7 @@ pub async fn idle(run: &mut Run) -> Result {
 
 /// Returns an hour of the day that this run does not reach.
 fn other_hour() -> Result<String> {
-    Ok(crate::cluster::tool("date", "-d 12hours +%H")
+    Ok(quorumlog_drills::cluster::tool("date", "-d 12hours +%H")
         .output()?
         .trim()
         .to_owned())

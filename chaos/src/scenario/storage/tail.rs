@@ -3,7 +3,7 @@
 //! tear at every byte.
 
 use super::{note_loss, small_segments};
-use crate::cluster::damage::{TEARS, Tear, tear};
+use crate::faults::damage::{TEARS, Tear, tear};
 use crate::scenario::prelude::*;
 
 /// Runs the workload briefly, and then kills all nodes.

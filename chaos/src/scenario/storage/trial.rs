@@ -2,12 +2,13 @@
 //! server on it, and compares the served messages with the expected messages. The trials use
 //! single-node clusters, run concurrently, and are not recorded in the history.
 
+use quorumlog_drills::history::Got;
+use quorumlog_drills::workload::{body, got_of, hash};
+
 use super::{ENDS_WITHIN, small_segments};
-use crate::cluster::damage::{Segment, TEARS, Tear, tear};
-use crate::history::Got;
+use crate::faults::damage::{Segment, TEARS, Tear, tear};
 use crate::offline::NodeFiles;
 use crate::scenario::prelude::*;
-use crate::workload::{body, got_of, hash};
 
 /// Number of servers that run concurrently.
 const CONCURRENCY: usize = 6;

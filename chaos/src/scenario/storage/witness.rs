@@ -4,10 +4,10 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use futures_util::future::try_join_all;
+use quorumlog_drills::workload::body;
 
 use super::{kill_one, small_segments, wipe};
 use crate::scenario::prelude::*;
-use crate::workload::body;
 
 /// Index of the witness. The data nodes have the indexes 0 and 1.
 const WITNESS: usize = 2;

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use futures_util::future::join_all;
 use quorumlog::protocol::grpc::{self, Code};
-use quorumlog_chaos::wire;
+use quorumlog_drills::wire;
 
 use super::renewal::create_group;
 use super::{GROUP, TOPIC, client, ids, start};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use quorumlog::protocol::grpc::{self, AddressScheme, Code, Message, SystemProperties};
-use quorumlog_chaos::simulator;
+use quorumlog_drills::simulator;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 

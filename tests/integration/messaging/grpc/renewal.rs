@@ -2,7 +2,7 @@
 //! disturbed.
 
 use quorumlog::protocol::grpc;
-use quorumlog_chaos::simulator;
+use quorumlog_drills::simulator;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
 use tokio::time::{Instant, timeout};
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use quorumlog::protocol::codes::request::SET_MAINTENANCE;
-use quorumlog_chaos::wire::Route;
+use quorumlog_drills::wire::Route;
 
 use super::agreement::{start, until_agreed};
 use super::{PATIENCE, TOPIC, front, route_at};

@@ -3,8 +3,8 @@
 
 use bytes::BytesMut;
 use quorumlog::protocol::header::LANGUAGE_GO;
-use quorumlog_chaos::simulator::{Stream, connect};
-use quorumlog_chaos::wire::{self, HeaderKind, decode_records};
+use quorumlog_drills::simulator::{Stream, connect};
+use quorumlog_drills::wire::{self, HeaderKind, decode_records};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{PATIENCE, TOPIC, route_at};

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use quorumlog_chaos::wire::HeaderKind;
+use quorumlog_drills::wire::HeaderKind;
 use tokio::time::{Instant, timeout_at};
 
 use super::TOPIC;

@@ -10,7 +10,7 @@ use proptest::prelude::{Strategy, prop_oneof};
 use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
-use quorumlog_chaos::wire::Popped;
+use quorumlog_drills::wire::Popped;
 
 use super::{WITHIN, each, output, run};
 use crate::common::prelude::*;

@@ -1,6 +1,6 @@
 //! Each command covers all groups, and never presents a partial result as complete.
 
-use quorumlog_chaos::cluster::Deployment;
+use quorumlog_drills::cluster::Deployment;
 use rustix::process::Signal;
 use tokio::net::{TcpListener, TcpStream};
 

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use quorumlog_chaos::cluster::Deployment;
+use quorumlog_drills::cluster::Deployment;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{PATIENCE, Shell, deployment};

@@ -1,7 +1,7 @@
 //! Follows `docs/guides/broker-groups.md` with the page's own commands and keys, and with
 //! authentication.
 
-use quorumlog_chaos::cluster::Deployment;
+use quorumlog_drills::cluster::Deployment;
 use serde_json::json;
 
 use super::{Shell, UNKNOWN, deployment};

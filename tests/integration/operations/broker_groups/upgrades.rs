@@ -1,6 +1,6 @@
 //! `quorumlog upgrade` with two broker groups.
 
-use quorumlog_chaos::cluster::Deployment;
+use quorumlog_drills::cluster::Deployment;
 
 use super::{Shell, UNKNOWN, deployment};
 use crate::common::prelude::*;

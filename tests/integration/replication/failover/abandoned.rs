@@ -1,7 +1,7 @@
 //! Admin requests whose client has given up.
 
-use quorumlog_chaos::simulator::connect;
-use quorumlog_chaos::wire::HeaderKind;
+use quorumlog_drills::simulator::connect;
+use quorumlog_drills::wire::HeaderKind;
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 

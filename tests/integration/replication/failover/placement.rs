@@ -2,7 +2,7 @@
 
 use quorumlog::broker::placement::rules::{StopError, may_stop};
 use quorumlog::protocol::codes::{request, response};
-use quorumlog_chaos::workload::Producers;
+use quorumlog_drills::workload::Producers;
 
 use crate::common::grpc;
 use crate::common::prelude::*;

@@ -4,7 +4,7 @@
 use quorumlog::broker::status::health::{GroupReport, State};
 use quorumlog::protocol::codes::request;
 use quorumlog::protocol::grpc::Code;
-use quorumlog_chaos::wire::Subject;
+use quorumlog_chaos::requests::Subject;
 use tokio::task::JoinSet;
 
 use crate::common::grpc;

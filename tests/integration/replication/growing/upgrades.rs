@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use quorumlog::broker::status::health::{GroupReport, NodeReport, State};
 use quorumlog::protocol::codes::request::{CONTROLLER_ELECT_MASTER, FINALIZE_UPGRADE};
 use quorumlog::protocol::codes::response::{INVALID_PARAMETER, NO_PERMISSION, SYSTEM_BUSY};
-use quorumlog_chaos::wire::{Identity, Signer};
+use quorumlog_drills::wire::{Identity, Signer};
 use quorumlog_sim::scripted::FREE_BYTES;
 
 use super::{BROKER, Sent, TOPIC, first_message, group_keys};

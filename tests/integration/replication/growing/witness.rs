@@ -3,7 +3,7 @@
 mod faults;
 
 use quorumlog::broker::status::health::{GroupReport, State};
-use quorumlog_chaos::wire::{Identity, Signer};
+use quorumlog_drills::wire::{Identity, Signer};
 use quorumlog_raft::log::identity_of;
 
 use super::{BROKER, Sent, TOPIC, first_message, group_keys};

@@ -4,7 +4,7 @@
 use futures_util::stream;
 use prost::Message;
 use quorumlog::protocol::grpc::{self, Code};
-use quorumlog_chaos::wire::Subject;
+use quorumlog_chaos::requests::Subject;
 
 use super::{CONTENT, FOREIGN};
 use crate::common::grpc::{Client, address, framed, message, named, poll};

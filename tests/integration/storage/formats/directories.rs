@@ -6,7 +6,7 @@ use std::path::Path;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use quorumlog_chaos::simulator;
+use quorumlog_drills::simulator;
 use quorumlog_raft::env::{random, recorded};
 use serde::{Deserialize, Serialize};
 

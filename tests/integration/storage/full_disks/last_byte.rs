@@ -1,7 +1,7 @@
 //! Retention on a disk that another program has filled, for each combination of free space,
 //! reserve and segment size.
 
-use quorumlog_chaos::cluster::disk::{Disk, Disks, Kind};
+use quorumlog_drills::cluster::disk::{Disk, Disks, Kind};
 
 use super::{TOPIC, deleting_on_request, probe};
 use crate::common::prelude::*;

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use bytes::{BufMut, BytesMut};
 use quorumlog::protocol::message::{NewRecord, fill_in, push_property};
-use quorumlog_chaos::simulator::wall_ms;
+use quorumlog_drills::simulator::wall_ms;
 use serde_json::{Map, json};
 
 use super::fixture::Site;

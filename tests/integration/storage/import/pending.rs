@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorumlog::config::Config;
 use quorumlog::import::{BrokerConf, Import};
-use quorumlog_chaos::simulator::wall_ms;
+use quorumlog_drills::simulator::wall_ms;
 use quorumlog_raft::env::{Clock, Env};
 
 use super::fixture::{PATIENCE, POLL, Site};

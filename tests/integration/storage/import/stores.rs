@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_chaos::simulator::wall_ms;
+use quorumlog_drills::simulator::wall_ms;
 use ring::digest::{SHA256, digest};
 
 use super::fixture::{PATIENCE, POLL, Site, quorumlog, recorded, report_of, setup};

@@ -69,11 +69,11 @@ impl Disks {
 
     /// Simulates a power cut: the nodes stop, and no further write reaches their disks. On return,
     /// the disks are mounted again and the nodes are not running.
-    pub(crate) fn cut_power(
-        &self,
-        cluster: &mut Cluster,
-        nodes: &[usize],
-    ) -> Result<(), ClusterError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node cannot be stopped, or if a disk cannot be shut down or mounted.
+    pub fn cut_power(&self, cluster: &mut Cluster, nodes: &[usize]) -> Result<(), ClusterError> {
         for at in nodes {
             // Pause the node first, so that it cannot notice and report the disk failure.
             if !cluster[*at].is_paused {
@@ -168,7 +168,11 @@ impl Disk {
     }
 
     /// Like [`Disk::create`], but with direct I/O, which [`Disk::limit`] requires.
-    pub(crate) fn create_direct(dir: &Path, name: &str, kind: Kind) -> Result<Disk, ClusterError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Disk::create`].
+    pub fn create_direct(dir: &Path, name: &str, kind: Kind) -> Result<Disk, ClusterError> {
         Disk::make(dir, name, kind, true)
     }
 
@@ -224,7 +228,11 @@ impl Disk {
 
     /// Remounts the file system, which recovers from the data that reached the disk. No process may
     /// have open files on it.
-    pub(crate) fn power_on(&self) -> Result<(), ClusterError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file system cannot be unmounted or mounted.
+    pub fn power_on(&self) -> Result<(), ClusterError> {
         tool("umount", "").arg(&self.mount).run()?;
         self.mount()
     }
@@ -241,7 +249,11 @@ impl Disk {
     }
 
     /// Triggers a file system error, which makes ext4 remount itself read-only.
-    pub(crate) fn fail_read_only(&self) -> Result<(), ClusterError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk is not mounted, or if the kernel rejects the trigger.
+    pub fn fail_read_only(&self) -> Result<(), ClusterError> {
         let mount = self.verified()?;
         let device = fs_err::read_link(format!("/sys/dev/block/{}", mount.device))?;
         let trigger = Path::new("/sys/fs/ext4")
@@ -298,7 +310,11 @@ pub struct Frozen(OwnMount);
 
 impl Frozen {
     /// Thaws the file system. Unlike dropping the guard, this reports a failure.
-    pub(crate) fn thaw(self) -> Result<(), ClusterError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file system cannot be thawed.
+    pub fn thaw(self) -> Result<(), ClusterError> {
         tool("fsfreeze", "-u").arg(self.0.path()).run()
     }
 }
@@ -311,7 +327,11 @@ impl Drop for Frozen {
 }
 
 /// Mounts an image, after calling `prepare` with its loop device.
-pub(crate) fn mount_image(
+///
+/// # Errors
+///
+/// Fails if a system command or `prepare` fails.
+pub fn mount_image(
     image: &Path,
     losetup: &str,
     prepare: impl FnOnce(&str) -> Result<(), ClusterError>,

@@ -1,8 +1,4 @@
-//! Faults of a node's disk, files, system calls and wall clock.
+//! Faults of a node's disk.
 
-pub mod clock;
-pub mod damage;
 pub mod disk;
-pub mod fsync_fail_disk;
-pub mod inject;
-mod mount;
+pub mod mount;

@@ -19,15 +19,15 @@ const BALLAST: &str = "ballast";
 
 /// The open root directory of a file system that the harness has mounted.
 #[derive(Debug)]
-pub(super) struct OwnMount {
+pub struct OwnMount {
     root: File,
     /// The device number, as `MAJOR:MINOR`.
-    pub device: String,
+    pub(super) device: String,
 }
 
 impl OwnMount {
     /// Opens `path` if it is the mount point of the loop device that `image` backs.
-    pub fn of_image(path: &Path, image: &Path) -> Result<OwnMount, ClusterError> {
+    pub(super) fn of_image(path: &Path, image: &Path) -> Result<OwnMount, ClusterError> {
         let image = fs_err::canonicalize(image)?;
         OwnMount::open(path, |device| {
             fs_err::read_to_string(format!("/sys/dev/block/{device}/loop/backing_file"))
@@ -36,6 +36,10 @@ impl OwnMount {
     }
 
     /// Opens `path` if it is the mount point of a tmpfs with the source name `source`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` cannot be opened, or belongs to another file system.
     pub fn of_tmpfs(path: &Path, source: &str) -> Result<OwnMount, ClusterError> {
         let mounts = Process::myself()?.mountinfo()?;
         OwnMount::open(path, |device| {
@@ -55,11 +59,15 @@ impl OwnMount {
     }
 
     /// Returns a path that names this file system even after an unmount, while `self` lives.
-    pub fn path(&self) -> PathBuf {
+    pub(super) fn path(&self) -> PathBuf {
         format!("/proc/{}/fd/{}", std::process::id(), self.root.as_raw_fd()).into()
     }
 
     /// Fills the file system until about `leave` bytes are free.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file that takes the space cannot be written.
     pub fn fill(&self, leave: u64) -> Result<(), ClusterError> {
         let path = self.path().join(BALLAST);
         let file = File::options().create(true).append(true).open(path)?;
@@ -81,6 +89,10 @@ impl OwnMount {
     }
 
     /// Frees the space taken by [`OwnMount::fill`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file that takes the space cannot be removed.
     pub fn empty(&self) -> Result<(), ClusterError> {
         match fs_err::remove_file(self.path().join(BALLAST)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),

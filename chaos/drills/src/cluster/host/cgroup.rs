@@ -19,6 +19,10 @@ pub struct Cgroup {
 impl Cgroup {
     /// Creates a memory cgroup. A process is killed when the memory that it touches after joining
     /// exceeds `bytes`.
+    ///
+    /// # Errors
+    ///
+    /// Fails without root or the controller.
     pub fn memory(name: &str, bytes: u64) -> Result<Cgroup, ClusterError> {
         let cgroup = Cgroup::create("memory", name)?;
         cgroup.write("memory.limit_in_bytes", &bytes.to_string())?;
@@ -26,6 +30,10 @@ impl Cgroup {
     }
 
     /// Creates a cgroup with a quota of `percent` of one CPU, in periods of 100 ms.
+    ///
+    /// # Errors
+    ///
+    /// Fails without root or the controller.
     pub fn processor(name: &str, percent: u32) -> Result<Cgroup, ClusterError> {
         let cgroup = Cgroup::create("cpu", name)?;
         cgroup.write("cpu.cfs_period_us", "100000")?;
@@ -35,7 +43,7 @@ impl Cgroup {
 
     /// Creates a cgroup that limits writes to `device` (`MAJOR:MINOR`) to `operations` and `bytes`
     /// per second.
-    pub fn writes(
+    pub(crate) fn writes(
         pid: u32,
         device: &str,
         operations: u64,
@@ -55,11 +63,19 @@ impl Cgroup {
     }
 
     /// Moves a process into the cgroup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process does not exist.
     pub fn take(&self, pid: u32) -> Result<(), ClusterError> {
         self.write("cgroup.procs", &pid.to_string())
     }
 
     /// Returns the number of out-of-memory kills in the cgroup.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless this is a memory cgroup.
     pub fn oom_kills(&self) -> Result<u64, ClusterError> {
         let path = self.path.join("memory.oom_control");
         let text = fs_err::read_to_string(&path)?;

@@ -4,7 +4,6 @@
 pub mod cgroup;
 pub mod owner;
 pub mod process;
-pub mod timer_lag;
 pub mod tool;
 pub mod usage;
 

@@ -52,7 +52,11 @@ impl Usage {
 }
 
 /// Resets the peak resident memory of a process.
-pub(crate) fn reset_peak(pid: u32) -> Result<(), ClusterError> {
+///
+/// # Errors
+///
+/// Fails if the process does not exist.
+pub fn reset_peak(pid: u32) -> Result<(), ClusterError> {
     Ok(process(pid)?.clear_refs(ClearRefs::PeakRSS)?)
 }
 
@@ -70,7 +74,11 @@ pub fn processor_time(pid: u32) -> Result<Duration, ClusterError> {
 }
 
 /// Sets the soft open file limit of a running process, and returns the previous limit.
-pub(crate) fn limit_files(pid: u32, limit: u64) -> Result<u64, ClusterError> {
+///
+/// # Errors
+///
+/// Fails if the limit cannot be read or set.
+pub fn limit_files(pid: u32, limit: u64) -> Result<u64, ClusterError> {
     let of_process = format!("--pid={pid}");
     let old = tool("prlimit", "--nofile --output=SOFT --noheadings").arg(&of_process);
     let old = old.output()?.trim().parse().unwrap_or(u64::MAX);

@@ -54,7 +54,11 @@ impl Network {
     }
 
     /// Resets every connection of node `at` from or to `port`, and returns their number.
-    pub(crate) fn reset_connections(&self, at: usize, port: u16) -> Result<usize, ClusterError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if `ss` fails.
+    pub fn reset_connections(&self, at: usize, port: u16) -> Result<usize, ClusterError> {
         let kill = self.nodes[at].tool("ss", "-H -n -K state established");
         let of_port = format!("( sport = :{port} or dport = :{port} )");
         Ok(kill.arg(of_port).output()?.lines().count())
@@ -62,7 +66,11 @@ impl Network {
 
     /// Sets `tcp_retries2` on all nodes: the number of retransmissions before the kernel drops a
     /// connection. The default of 15 takes many minutes.
-    pub(crate) fn set_tcp_retries(&self, retries: u32) -> Result<(), ClusterError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the sysctl cannot be written.
+    pub fn set_tcp_retries(&self, retries: u32) -> Result<(), ClusterError> {
         for node in &self.nodes {
             node.set("ipv4/tcp_retries2", &retries.to_string())?;
         }

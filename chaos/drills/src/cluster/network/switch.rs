@@ -49,14 +49,14 @@ pub fn deaf(at: usize, nodes: usize) -> Vec<Cut> {
 }
 
 /// Returns the cuts that drop all packets from node `at` to other nodes.
-pub(crate) fn mute(at: usize, nodes: usize) -> Vec<Cut> {
+pub fn mute(at: usize, nodes: usize) -> Vec<Cut> {
     others(at, nodes)
         .map(|other| (End::Node(at), End::Node(other)))
         .collect()
 }
 
 /// Returns whether some node still has two-way connectivity to enough nodes to form a majority.
-pub(crate) fn leaves_majority(cuts: &[Cut], nodes: usize) -> bool {
+pub fn leaves_majority(cuts: &[Cut], nodes: usize) -> bool {
     let joined = |a: usize, b: &usize| {
         let [there, back] = both(End::Node(a), End::Node(*b));
         !cuts.contains(&there) && !cuts.contains(&back)

@@ -247,7 +247,7 @@ fn the_pages_data_is_the_report() {
 
 #[test]
 fn every_quantity_is_a_field_of_a_repetition_and_is_documented() {
-    let page = include_str!("../../../../docs/guides/drills.md")
+    let page = include_str!("../../../../../docs/guides/drills.md")
         .replace('`', "")
         .to_lowercase();
     for quantity in &QUANTITIES {

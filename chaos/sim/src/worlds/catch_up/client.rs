@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorumlog::broker::status::health::GroupReport;
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::wire::{
+use quorumlog_drills::wire::{
     Frame, Message, Pull, Route, SendOutcome, Signer, Topic, WireError, classify,
 };
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! The invariants, as functions of the observations.
 
 use quorumlog::broker::status::health::{GroupReport, State};
-use quorumlog_chaos::wire::{Route, SendOutcome, WireError};
+use quorumlog_drills::wire::{Route, SendOutcome, WireError};
 
 use super::client::Observation;
 use crate::check::verdict::{Verdict, require};

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use quorumlog::protocol::filter::Filter;
 use quorumlog::protocol::names::DELETED_BEFORE_DELIVERY;
 use quorumlog::store::{Command, ReadLimits, ReadOutcome, Store};
-use quorumlog_chaos::wire::{Record, decode_records};
+use quorumlog_drills::wire::{Record, decode_records};
 
 use super::grpc_messages;
 use super::ledger::{DROPPED, Ledger, id_of};

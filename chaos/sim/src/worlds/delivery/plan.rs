@@ -1,7 +1,7 @@
 //! Plan of a delivery run: the sizes, and the schedules of faults and operator actions. The plan is
 //! a pure function of the seed. Its times count from the moment at which the topic is ready.
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 
 pub use crate::host::simulation::Ending;
 use crate::plan::{between, pick};

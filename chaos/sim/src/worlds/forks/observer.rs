@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use quorumlog_chaos::wire::decode_records;
+use quorumlog_drills::wire::decode_records;
 use quorumlog_raft::NodeId;
 
 use crate::check::verdict::{Verdict, violated};

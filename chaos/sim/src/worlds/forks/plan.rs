@@ -1,6 +1,6 @@
 //! The accident of a run, and the lengths of its phases.
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 
 use crate::plan::{between, pick};
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog::protocol::codes::response;
-use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Message, Pull, Topic};
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::wire::{Message, Pull, Topic};
 use quorumlog_raft::env::faulty::FaultyFiles;
 use tokio::time::sleep;
 

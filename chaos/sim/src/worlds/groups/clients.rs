@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{self, Frame, Topic, WireError, code};
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::wire::{self, Frame, Topic, WireError, code};
 use tokio::time::sleep;
 
 use super::plan::{Change, TOPICS};

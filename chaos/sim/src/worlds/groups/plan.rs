@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use quorumlog::config::Config;
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 
 use crate::host::name_server::NAME_SERVER_PORT;
 use crate::host::process::{SLOW_HEARTBEATS, broker_config};

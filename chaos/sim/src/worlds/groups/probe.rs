@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use futures_util::future::try_join_all;
 use quorumlog::broker::status::health::NodeReport;
 use quorumlog::protocol::codes::{request, response};
-use quorumlog_chaos::wire::{FRONT, Frame, Message, Route, WireError};
+use quorumlog_drills::wire::{FRONT, Frame, Message, Route, WireError};
 
 use super::clients::{call, list_members};
 use super::plan::{GROUP_ADDRESS, STANDALONE, name_server_address};

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{FRONT, Frame};
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::wire::{FRONT, Frame};
 
 use super::clients::{Action, Consumer, call, change_topic, remove_voter};
 use super::plan::{Change, Fault, GROUPS, Group, Node, Plan, Round, STANDALONE, TOPICS};

@@ -1,6 +1,6 @@
 //! The rounds of a run. A round counts its nodes from the leader at its start, which is node 0.
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 
 use crate::host::simulation::Ending;
 use crate::host::tcp::{Dns, Firewall, Machine, Rules};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorumlog::broker::status::health::GroupReport;
 use quorumlog::protocol::codes::{request, response};
-use quorumlog_chaos::wire::{
+use quorumlog_drills::wire::{
     Connection, Frame, Message, Pull, Route, SendOptions, Topic, WireError,
 };
 use tokio::time::sleep;

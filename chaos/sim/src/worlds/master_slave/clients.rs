@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::join;
-use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic, WireError, code};
+use quorumlog_drills::wire::{Connection, Message, Pull, SendOptions, Topic, WireError, code};
 use tokio::time::{Instant, sleep};
 
 use super::plan::Machine;

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 
 pub use crate::host::simulation::Ending;
 pub use crate::host::tcp::Machine;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 use quorumlog_raft::env::Files;
 use quorumlog_raft::env::faulty::FaultyFiles;
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Message, Record, SendOptions, SendOutcome, Topic};
-use quorumlog_chaos::workload::Node;
+use quorumlog_drills::wire::{Message, Record, SendOptions, SendOutcome, Topic};
+use quorumlog_drills::workload::Node;
 use tokio::time::sleep;
 
 use crate::check::end_of_run::stored;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
-use quorumlog_chaos::history::QUORUM_LOSS;
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::history::QUORUM_LOSS;
+use quorumlog_drills::rng::Rng;
 
 use self::clocks::Clocks;
 use self::majority::Connectivity;

@@ -1,6 +1,6 @@
 //! The parameters of a run.
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 
 use crate::host::tcp::Machine;
 use crate::member::NODES;

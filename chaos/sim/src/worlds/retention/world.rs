@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorumlog::config::Config;
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::wire::{Frame, Message, Topic};
+use quorumlog_drills::wire::{Frame, Message, Topic};
 use tokio::time::sleep;
 
 use super::plan::{Action, Episode, Limits, Plan};

@@ -1,7 +1,7 @@
 //! The parameters of a site failover, and the configurations of its nodes.
 
 use quorumlog::config::Config;
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 
 use crate::host::process::{SLOW_HEARTBEATS, broker_config};
 use crate::host::tcp::Machine;

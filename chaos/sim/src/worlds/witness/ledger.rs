@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use quorumlog_chaos::workload::hash;
+use quorumlog_drills::workload::hash;
 use quorumlog_raft::{
     AppliedMark, BoxError, Checkpoint, Committed, EntryId, LogReader, Position, Refusal,
     StateMachine,

@@ -1,6 +1,6 @@
 //! The settings and the episodes of a run.
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 
 use crate::plan::pick;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 use quorumlog_raft::group::{FlushMode, StartRole, Timers};
 use quorumlog_raft::{
     Committed, Group, Level, NodeId, Position, REMOTE_IDS, RaftConfig, Role, Status,

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog::protocol::codes::{request, response};
-use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Connection, Frame, Message};
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::wire::{Connection, Frame, Message};
 use tokio::task::unconstrained;
 use tokio::time::sleep;
 

@@ -3,8 +3,8 @@
 use std::iter::{once, repeat_n};
 
 use futures_util::future::join_all;
-use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Frame, HeaderKind, Message, Pull, Topic, code};
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::wire::{Frame, HeaderKind, Message, Pull, Topic, code};
 use tokio::io::AsyncWriteExt;
 use tokio::task::unconstrained;
 

@@ -2,8 +2,8 @@
 
 use quorumlog::protocol::codes::request as code;
 use quorumlog::store::Store;
-use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Frame, Topic};
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::wire::{Frame, Topic};
 use serde_json::json;
 
 use super::model::{ABSENT, Effect, VALUE_MAX, Value};

@@ -1,7 +1,7 @@
 //! Plan of a run of the write path. The plan is a pure function of the seed. Its times are in
 //! milliseconds, and count from the moment at which the topics and groups exist.
 
-use quorumlog_chaos::rng::Rng;
+use quorumlog_drills::rng::Rng;
 
 pub use crate::host::simulation::Ending;
 use crate::host::tcp::Buffers;

@@ -1,6 +1,6 @@
 //! The outcomes of transactions that their producer ends several times (I-46, I-48).
 
-use quorumlog_chaos::wire::Record;
+use quorumlog_drills::wire::Record;
 
 use super::model::Answer;
 use crate::check::verdict::{Verdict, violated};

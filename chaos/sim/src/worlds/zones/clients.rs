@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::wire::{Connection, Frame, Message, SendOutcome, Topic, classify};
+use quorumlog_drills::wire::{Connection, Frame, Message, SendOutcome, Topic, classify};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 

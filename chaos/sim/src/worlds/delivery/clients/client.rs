@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorumlog_chaos::rng::Rng;
-use quorumlog_chaos::wire::{Connection, Frame, code};
+use quorumlog_drills::rng::Rng;
+use quorumlog_drills::wire::{Connection, Frame, code};
 use tokio::time::sleep;
 
 use crate::clients::{REQUEST_TIMEOUT, connect};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog::protocol::codes::response;
-use quorumlog_chaos::wire::{Frame, Popped, Pull, Record, code, decode_records};
+use quorumlog_drills::wire::{Frame, Popped, Pull, Record, code, decode_records};
 
 use super::client::{Client, RETRY_DELAY_MS, sleep_ms};
 use crate::worlds::delivery::ledger::id_of;

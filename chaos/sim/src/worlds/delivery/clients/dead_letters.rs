@@ -2,7 +2,7 @@
 
 use quorumlog::protocol::body::dead_letters::{Page, Settled};
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::wire::Frame;
+use quorumlog_drills::wire::Frame;
 
 use super::client::{Client, sleep_ms};
 use crate::worlds::delivery::plan::Group;

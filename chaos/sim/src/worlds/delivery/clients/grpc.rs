@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorumlog::protocol::grpc::test_client::{Connection, headers};
 use quorumlog::protocol::grpc::{self, Code, Content, Resource, Status};
-use quorumlog_chaos::wire::Topic;
+use quorumlog_drills::wire::Topic;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 

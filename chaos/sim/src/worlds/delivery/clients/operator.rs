@@ -2,7 +2,7 @@
 //! makes the final checks.
 
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::wire::{Frame, Message, Topic, code};
+use quorumlog_drills::wire::{Frame, Message, Topic, code};
 use serde_json::json;
 
 use super::client::{Client, RETRY_DELAY_MS, sleep_ms};

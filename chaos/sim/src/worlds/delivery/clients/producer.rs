@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorumlog::protocol::codes::{request, response};
-use quorumlog_chaos::wire::{Frame, Message, SendOutcome, classify, code, decode_records};
+use quorumlog_drills::wire::{Frame, Message, SendOutcome, classify, code, decode_records};
 use serde_json::json;
 use tokio::task::spawn_local;
 

@@ -1,6 +1,6 @@
 //! Checks of a message between its send and its arrival in the topic.
 
-use quorumlog_chaos::wire::Record;
+use quorumlog_drills::wire::Record;
 
 use super::{DROPPED, EARLY, LOG_TOLERANCE_MS, Ledger, MessageId, UNWANTED, id_of};
 use crate::worlds::delivery::clocks::WALL_TOLERANCE_MS;

@@ -1,6 +1,6 @@
 //! Checks of a message between its arrival in the topic and its end in each consumer group.
 
-use quorumlog_chaos::wire::{Popped, Record};
+use quorumlog_drills::wire::{Popped, Record};
 
 use super::{
     DROPPED, DeadLetter, EARLY, LAG, LOG_TOLERANCE_MS, Ledger, MessageId, UNWANTED, id_of,

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use quorumlog_chaos::wire::Record;
+use quorumlog_drills::wire::Record;
 
 use super::clocks::Clocks;
 use super::grpc_messages::GrpcMessages;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorumlog::protocol::codes::request;
-use quorumlog_chaos::wire::Frame;
+use quorumlog_drills::wire::Frame;
 
 use super::World;
 use crate::check::verdict::{Verdict, require};
