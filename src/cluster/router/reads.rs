@@ -81,7 +81,7 @@ pub(super) enum ReplyTo {
 }
 
 /// A read, a pop or an action in progress.
-struct Pending<N: 'static> {
+struct PendingRead<N: 'static> {
     router: Arc<Router<N>>,
     endpoint: &'static Endpoint<N>,
     request: Request,
@@ -132,7 +132,7 @@ impl<N: Send + Sync> Router<N> {
         user_changes: UserChanges,
     ) {
         let is_forwarded = request.forwarded_by.is_some();
-        let read = Box::new(Pending {
+        let read = Box::new(PendingRead {
             poll_permit: self.admit_poll(&mut request),
             // An action that has begun cannot be denied any more.
             user_changes: user_changes.filter(|_| !endpoint.is_action()),
@@ -206,7 +206,7 @@ impl<N: Send + Sync> Router<N> {
     }
 }
 
-impl<N: Send + Sync> Pending<N> {
+impl<N: Send + Sync> PendingRead<N> {
     async fn serve(mut self: Box<Self>) {
         let request = &self.request;
         let ignores_close = request.caller.sdk.ignores_closed_connections()
@@ -426,7 +426,7 @@ impl<N: Send + Sync> Pending<N> {
         }
     }
 
-    /// Like [`Pending::ask_leader`], but parks a long poll that cannot wait at the leader.
+    /// Like [`PendingRead::ask_leader`], but parks a long poll that cannot wait at the leader.
     async fn ask_or_park(&mut self, leader: NodeId) -> Option<Outcome> {
         let bytes = self.expected_bytes().await;
         let wait = self.request.long_poll();

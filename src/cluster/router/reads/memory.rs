@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::Pending;
+use super::PendingRead;
 use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
 use crate::cluster::router::state::PollClaim;
 use crate::limits::ResponseMemory;
@@ -25,7 +25,7 @@ const ESTIMATE_WITHIN: Duration = Duration::from_millis(200);
 /// The estimate without this node's state: the byte limit of a forwarded pull or pop.
 const ASSUMED_BYTES: usize = 256 * 1024;
 
-impl<N: Send + Sync> Pending<N> {
+impl<N: Send + Sync> PendingRead<N> {
     /// Returns the bytes of records that the leader's next response is expected to have.
     pub(super) async fn expected_bytes(&mut self) -> usize {
         if let Some(bytes) = self.dropped_bytes.take() {
@@ -37,7 +37,7 @@ impl<N: Send + Sync> Pending<N> {
         estimate.map_or(ASSUMED_BYTES, |bytes| bytes.unwrap_or(0))
     }
 
-    /// Like [`Pending::expected_bytes`], for the messages that the leader has just deferred.
+    /// Like [`PendingRead::expected_bytes`], for the messages that the leader has just deferred.
     pub(super) async fn deferred_bytes(&mut self) -> usize {
         match self.router.cluster.catches_up().await {
             true => self.expected_bytes().await,

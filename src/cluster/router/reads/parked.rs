@@ -19,7 +19,7 @@ use std::time::Duration;
 use quorumlog_raft::{NodeId, Refusal as LogRefusal};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Pending, revoked};
+use super::{PendingRead, revoked};
 use crate::api::{ClientRequest, ClientResponse, Outcome};
 use crate::cluster::Cluster;
 use crate::cluster::poll_calls::{Occasion, PollCallPermit};
@@ -43,7 +43,7 @@ const LAGGING: &str = "this node is behind or has no leader; check `quorumlog st
 const CONGESTED: &str = "too many polls need a call to the leader; check the leader's load and \
                          the network path to it";
 
-impl<N: Send + Sync> Pending<N> {
+impl<N: Send + Sync> PendingRead<N> {
     /// Serves a long poll with calls that do not wait at `leader`. The first response is expected
     /// to have `bytes`. Returns `None` if another step must follow.
     pub(super) async fn serve_parked(
