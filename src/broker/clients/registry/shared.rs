@@ -30,7 +30,7 @@ use crate::api::{Caller, MemberCursor, MemberRecord, MembersResponse, Presence, 
 use crate::limits::Permit;
 use crate::protocol::body::Heartbeat;
 
-/// The age of the last heartbeat at which a member without a known connection is removed. Registry
+/// The age of the last heartbeat at which a member without a known connection is removed. Clients
 /// send a heartbeat every 30 s, and one may fail during a failover.
 const ORPHAN_AGE_MAX: Duration = Duration::from_secs(65);
 /// The time for which a member stays after its connection has closed. Clients reconnect within 5 s,
@@ -40,6 +40,10 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(8);
 const RESPONSE_BYTES: u64 = 256 * 1024;
 /// The approximate memory of a record in bytes, beyond its encoded size.
 const ENTRY_BYTES: u64 = 512;
+
+/// The most members to which one connection is matched. One match gives it the notifications of its
+/// group. Without a limit, the members at one address would need a match for each pair of them.
+const MATCHES_MAX: usize = 8;
 
 /// A consumer group and a client id.
 type Key = (String, String);
@@ -56,6 +60,8 @@ struct Entry {
     matched: Vec<Location>,
     /// The end of the [`RECONNECT_GRACE`], if the record's connection to this node has closed.
     grace_end: Option<Instant>,
+    /// Whether this node has written the record's version for a connection that may be the member's.
+    is_renewed: bool,
     permit: Permit,
 }
 
@@ -190,17 +196,27 @@ impl SharedMembers {
         let of_group = self.entries.range((group.to_string(), String::new())..);
         let of_group = of_group.take_while(|(key, _)| key.0 == group);
         let candidates = of_group.filter(|(_, entry)| is_candidate(entry));
-        let keys: Vec<_> = candidates.map(|(key, _)| key.clone()).collect();
-        let presence = match keys.len() {
+        let candidates: Vec<_> = candidates.collect();
+        let presence = match candidates.len() {
             1 => Presence::Connected(self.own, channel.id()),
             _ => Presence::Detached,
         };
-        for key in keys {
-            if let Some(record) = self.advance(&key, presence)
-                && let Some(entry) = self.entries.get_mut(&key)
+        let keys = candidates.iter().map(|(key, _)| *key);
+        let matches: Vec<_> = keys.take(MATCHES_MAX).cloned().collect();
+        let outdated = candidates
+            .into_iter()
+            .filter(|(_, entry)| !entry.is_renewed || entry.record.presence != presence);
+        for key in Vec::from_iter(outdated.map(|(key, _)| key.clone())) {
+            self.advance(&key, presence);
+            self.entries
+                .entry(key)
+                .and_modify(|entry| entry.is_renewed = true);
+        }
+        for key in matches {
+            if let Some(entry) = self.entries.get_mut(&key)
                 && self
                     .clients
-                    .heartbeat(channel, caller, &heartbeat_of(&record))
+                    .heartbeat(channel, caller, &heartbeat_of(&entry.record))
                     .is_ok()
             {
                 entry.matched.push(Local(channel.id()));
@@ -353,7 +369,7 @@ impl SharedMembers {
                 }
                 self.changes.remove(&known.change);
                 (known.record, known.received, known.change) = (record, received, change);
-                known.grace_end = None;
+                (known.grace_end, known.is_renewed) = (None, false);
             }
             Slot::Vacant(slot) => {
                 let Ok(permit) = self.clients.quota.acquire(record.caller.owner(), bytes) else {
@@ -366,6 +382,7 @@ impl SharedMembers {
                     location: Remote(change),
                     matched: Vec::new(),
                     grace_end: None,
+                    is_renewed: false,
                     permit,
                 });
             }
