@@ -174,12 +174,21 @@ impl Request {
 
     /// Waits until `memory` has `bytes`. Returns [`Refusal::Busy`] when the response is due.
     pub async fn wait_for(&self, memory: &mut ResponseMemory, bytes: usize) -> Result<(), Refusal> {
-        let give_up = self.deadline + self.long_poll() - 2 * RESPONSE_MARGIN;
         // The future is boxed to keep the future of an ordinary read small.
-        let waited = Box::pin(timeout_at(give_up, memory.wait(bytes))).await;
+        let waited = Box::pin(timeout_at(self.end_of_waits(), memory.wait(bytes))).await;
         let why = "unread responses fill the window of this connection, or their part of \
                    maxClientBufferBytes";
         waited.map_err(|_| Refusal::Busy(why.into()))
+    }
+
+    /// Like [`Request::wait_drained`], but returns [`Refusal::Busy`] when the response is due.
+    pub async fn wait_for_client(&self) -> Result<(), Refusal> {
+        let waited = Box::pin(timeout_at(self.end_of_waits(), self.wait_drained())).await;
+        waited.map_err(|_| Refusal::Busy("this connection has too many unread responses".into()))
+    }
+
+    fn end_of_waits(&self) -> Instant {
+        self.deadline + self.long_poll() - 2 * RESPONSE_MARGIN
     }
 
     /// Returns whether the client reads its responses more slowly than they are produced.

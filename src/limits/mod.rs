@@ -35,7 +35,7 @@ pub use self::machine::{default_limit, machine_memory_bytes};
 pub use self::pacer::{Pacer, PendingPop, Priority, SendBudget, SendOrigin};
 pub use self::quota::{Permit, Quota};
 pub use self::resource::{Exceeded, Gauge, Resource};
-pub use self::responses::{ResponseMemory, UNRESERVED_BYTES_MAX, holding};
+pub use self::responses::{BACKLOG_BYTES, ResponseMemory, UNRESERVED_BYTES_MAX, holding};
 pub use self::send_rate::SendRate;
 pub use self::stored::{Charge, StoredQuota};
 pub use self::strangers::{Admission, ClaimedIdentity, LoginAttempt, Strangers};

@@ -33,6 +33,9 @@ use crate::api::Owner;
 pub const UNRESERVED_BYTES_MAX: usize = 4 * 1024;
 /// The bytes of responses that one connection may hold. A larger response takes the whole window.
 const WINDOW_BYTES: usize = 1024 * 1024;
+/// A connection with more unwritten bytes is *backlogged*, and its pops take no messages. A full
+/// window must exceed this amount.
+pub const BACKLOG_BYTES: usize = WINDOW_BYTES / 2;
 /// An address that holds less has no unread responses, because the kernel accepts about this much.
 const PROMPT_BYTES: usize = 128 * 1024;
 /// A lease lasts for this time, and for the time to read the window or the response at this rate.

@@ -18,14 +18,12 @@ use tonic::body::Body;
 use tonic::codec::{BufferSettings, EncodeBody};
 use tonic_prost::ProstEncoder;
 
-use crate::limits::{Account, LargeFramePermit, holding};
+use crate::limits::{Account, BACKLOG_BYTES, LargeFramePermit, holding};
 
 /// The flow control window of a call: the bytes that can arrive while the call is not reading.
 pub(super) const STREAM_WINDOW_BYTES: usize = 256 * 1024;
 /// The length of the compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
-/// Long polls take no messages while the connection has more unsent bytes than this.
-const BACKLOG_BYTES: usize = 1024 * 1024;
 /// A connection that has not logged in is read only while it holds fewer bytes: about three calls.
 const SMALL_BYTES: usize = 32 * 1024;
 

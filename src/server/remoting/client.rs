@@ -19,7 +19,7 @@ use crate::api::{
     Cause, ClientChannel, ClientResponse, Listener, Outcome, Owner, Principal, RequestKind,
     ServerCommand,
 };
-use crate::limits::{Account, Buffers, UNRESERVED_BYTES_MAX, WriteClass};
+use crate::limits::{Account, BACKLOG_BYTES, Buffers, UNRESERVED_BYTES_MAX, WriteClass};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::{FLAG_ONEWAY, Header};
@@ -266,11 +266,11 @@ impl Client {
     /// Records that the writer task has written `bytes` bytes to the socket.
     pub(crate) fn written(&self, bytes: usize) {
         let mut buffer = self.lock();
-        let was_backlogged = buffer.bytes > QUEUED_BYTES_PAUSE;
+        let was_backlogged = buffer.bytes > BACKLOG_BYTES;
         buffer.bytes = buffer.bytes.saturating_sub(bytes);
         self.update_account(&buffer);
         self.wake_reader(&mut buffer);
-        if was_backlogged && buffer.bytes <= QUEUED_BYTES_PAUSE {
+        if was_backlogged && buffer.bytes <= BACKLOG_BYTES {
             self.drained.notify_waiters();
         }
     }
@@ -361,7 +361,7 @@ impl ClientChannel for Client {
     }
 
     fn is_backlogged(&self) -> bool {
-        !self.is_closed() && self.lock().bytes > QUEUED_BYTES_PAUSE
+        !self.is_closed() && self.lock().bytes > BACKLOG_BYTES
     }
 
     fn closed(&self) -> BoxFuture<'_, ()> {

@@ -264,6 +264,36 @@ fn a_poll_at_a_follower_that_lags_gets_a_large_message_promptly() {
 }
 
 #[test]
+fn the_pops_of_a_stalled_connection_take_no_messages() {
+    for node in [LEADER, FOLLOWER] {
+        let mut group = start_with_small_buffers("");
+        write(&mut group, Topic::new("large", 1).request());
+        let message = Message::new("large", 0, "key", vec![0; 255 << 10]);
+        write(&mut group, send_request(&message));
+        let small_pop = || pop(1).with("topic", "t").with("pollTime", 3000);
+        let first = call(&mut group, node, 2, FAST, small_pop());
+        assert!(group.join(&first).unwrap().0 > 0);
+
+        let (interface, address) = (attach(&group, node, 1, 1), group.address(node));
+        group.spawn(async move {
+            let connection = connect(&interface, address).await.unwrap();
+            let connection = connection.with_timeout(Duration::from_secs(30));
+            let pulls = join_all((0..32).map(|_| connection.call(pull(1))));
+            let later_pop = async {
+                sleep(Duration::from_millis(500)).await;
+                connection.call(small_pop()).await
+            };
+            drop(tokio::join!(pulls, later_pop));
+        });
+        group.run_for(1000);
+        write(&mut group, send(1));
+        group.run_for(200);
+        let healthy = call(&mut group, node, 3, FAST, small_pop());
+        assert!(group.join(&healthy).unwrap().0 > 0, "at node {node}");
+    }
+}
+
+#[test]
 fn a_pull_gets_the_batch_that_it_asks_for() {
     let mut group = start("");
     let backlog = spawn(&mut group, LEADER, async |client: &Client| {

@@ -55,7 +55,7 @@ impl<N: Send + Sync> PendingRead<N> {
         // The messages of a pop are invisible to the other members, also while they are unread.
         if self.request.body.kind() == RequestKind::Pop && self.request.is_backlogged() {
             *claim = None;
-            let _ = timeout(self.request.long_poll(), self.request.wait_drained()).await;
+            self.request.wait_for_client().await?;
             self.request.resume(Instant::now());
         }
         let limits = &self.router.cluster.limits;
