@@ -20,19 +20,19 @@
 //! messages that the client has not committed. A client that does not learn an offset in step 4
 //! starts at its `consumeFromWhere`, and can skip messages. `rules` excludes the clients that do so
 //! after a timeout, and requires a stored offset in each queue. `offsets` never responds with an
-//! error that the other clients would take for a missing offset.
+//! error that the other clients would take for a missing offset. If the topic or the group is
+//! deleted after step 2, the client gets the offset that it had before.
 
 mod rules;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::rules::{Obstacle, RunningInfo, Topic};
-use super::reconnections::{ConsumerKey, Watch};
+use super::reconnections::{ConsumerKey, Watch, key_of};
 use super::{Pulls, offsets};
 use crate::access::Grant;
 use crate::api::{
@@ -65,10 +65,6 @@ const PULLED_MAX: usize = 1024;
 const WATCH_BYTES: u64 = 256;
 
 static FORCED_LINES: LogRateLimit = LogRateLimit::new();
-
-fn key_of(topic: &str, queue: i32) -> u64 {
-    xxh3_64_with_seed(topic.as_bytes(), queue as u64)
-}
 
 /// Takes step 1 for the request of a local client, and starts a task for the other steps.
 pub(crate) fn observe(node: &Arc<Pulls>, request: &Request) {
@@ -110,8 +106,15 @@ pub(crate) fn observe(node: &Arc<Pulls>, request: &Request) {
     };
     let has_reconnected = !matches!(request.body, ClientRequest::QueryOffset(_));
     let pulled = has_reconnected.then(|| pulled.into_iter().collect());
-    node.reconnections
-        .add(channel.id(), group, Watch { pulled, _permit });
+    node.reconnections.add(
+        channel.id(),
+        group,
+        Watch {
+            pulled,
+            offsets: BTreeMap::new(),
+            _permit,
+        },
+    );
     if has_reconnected {
         let consumer = Consumer {
             node: node.clone(),
@@ -148,7 +151,7 @@ impl Consumer {
             () = self.channel.closed() => return,
             result = self.wake() => result,
         };
-        self.with_watch(|watch| watch.pulled = None);
+        self.with_watch(|watch| (watch.pulled, watch.offsets) = (None, BTreeMap::new()));
         let (group, client) = (&self.group, self.caller.address);
         match result {
             Err(obstacle) => tracing::debug!(group, %client, ?obstacle, "no rebalance is forced"),
@@ -202,6 +205,7 @@ impl Consumer {
         self.check_pulls(&info)?;
         self.check_group(&info).await?;
         self.begin_cooldown(&info)?;
+        self.keep_offsets(&info);
 
         let _hidden = self
             .node
@@ -322,6 +326,17 @@ impl Consumer {
                 .all(|queue| offsets::is_known(node, &query(queue))),
             has_reset: queues.into_iter().any(is_reset),
         }
+    }
+
+    /// Records the offsets of the consumer's queues. A deletion can remove them before step 4.
+    fn keep_offsets(&self, info: &RunningInfo) {
+        let store = &self.node.store;
+        let offsets = info.queues.iter().map(|queue| {
+            let stored = store.consumer_offset(&self.group, &queue.topic, queue.queue_id);
+            (key_of(&queue.topic, queue.queue_id), stored.unwrap_or(0))
+        });
+        let offsets = offsets.collect();
+        self.with_watch(|watch| watch.offsets = offsets);
     }
 
     fn begin_cooldown(&self, info: &RunningInfo) -> Result<(), Obstacle> {

@@ -4,6 +4,7 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::Pulls;
 use super::read_replica::recent_bytes;
+use super::reconnections::{Watch, key_of};
 use crate::api::{
     Cause, ClientResponse, CommitOffsetRequest, Language, OffsetResponse, Outcome,
     QueryOffsetRequest, QueuePosition, QueuePositionRequest, Refusal,
@@ -175,10 +176,15 @@ fn offset_at_remote_site(
 /// replica always does so, because its clients have no other node. A client that misreads errors
 /// but retries after a timeout gets no response.
 fn refuse_consumer_offset(node: &Pulls, request: &Request, refusal: Refusal) -> Option<Outcome> {
+    let (args, sdk): (&QueryOffsetRequest, _) = (request.payload(), request.caller.sdk);
+    if refusal.cause() == Some(Cause::OffsetNotFound)
+        && let Some(offset) = offset_before_wakeup(node, request, args)
+    {
+        return Some(Ok(offset_response(offset, false)));
+    }
     if refusal.cause().is_some() {
         return Some(Err(refusal));
     }
-    let (args, sdk): (&QueryOffsetRequest, _) = (request.payload(), request.caller.sdk);
     let meaning = error_meaning(sdk.language, sdk.version);
     let may_be_stale = meaning == ErrorMeaning::NoOffsetEvenOnTimeout
         || node.cluster.leadership().is_certainly_lost();
@@ -203,6 +209,14 @@ fn refuse_consumer_offset(node: &Pulls, request: &Request, refusal: Refusal) -> 
         (None, ErrorMeaning::NoOffset) => None,
         (None, _) => Some(Err(refusal.for_read())),
     }
+}
+
+/// Returns the offset that a queue had when this node forced the client to drop that queue.
+fn offset_before_wakeup(node: &Pulls, request: &Request, args: &QueryOffsetRequest) -> Option<i64> {
+    let connection = request.channel.as_ref()?.id();
+    let kept = |watch: &mut Watch| watch.offsets.get(&key_of(&args.topic, args.queue)).copied();
+    node.reconnections
+        .with_watch(connection, &args.group, kept)?
 }
 
 fn offset_response(offset: i64, confirmed: bool) -> ClientResponse {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::limits::Permit;
 
@@ -35,7 +36,14 @@ struct Cooldowns {
 pub(super) struct Watch {
     /// The hashes of the queues that the connection has pulled, while it may have lost pulls.
     pub pulled: Option<BTreeSet<u64>>,
+    /// The stored offsets by the hash of their queue, during a forced rebalance.
+    pub offsets: BTreeMap<u64, i64>,
     pub _permit: Permit,
+}
+
+/// Returns the hash by which a [`Watch`] knows a queue.
+pub(super) fn key_of(topic: &str, queue: i32) -> u64 {
+    xxh3_64_with_seed(topic.as_bytes(), queue as u64)
 }
 
 /// The identity of a consumer across its connections.

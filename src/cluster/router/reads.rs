@@ -538,6 +538,10 @@ impl<N: Send + Sync> PendingRead<N> {
             }
             Served::ClientGone => return,
             Served::ReturnedToPeer => None,
+            // Only the node of the client can know an offset that the leader no longer has.
+            Served::Elsewhere(Err(refusal)) if refusal.cause() == Some(Cause::OffsetNotFound) => {
+                (self.endpoint.refuse)(&self.router.node, &self.request, refusal)
+            }
             Served::Elsewhere(outcome) => Some(self.unless_poll_was_cut(outcome)),
             Served::Here(outcome) => match self.unless_poll_was_cut(last_resort(outcome)) {
                 Ok(response) => Some(Ok(response)),

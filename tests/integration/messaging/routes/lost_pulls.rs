@@ -205,6 +205,34 @@ async fn a_connection_that_dies_with_a_false_list_leaves_no_false_list_behind() 
     assert_eq!(member.false_lists.get(), false_lists);
 }
 
+/// Without an offset, the client would skip the messages of the new topic.
+#[apply(simulated)]
+async fn a_consumer_keeps_its_offset_if_its_topic_is_recreated_between_the_lists() {
+    for is_at_leader in [true, false] {
+        let setup = Setup::default().with("accessMessageInMemoryMaxRatio", "0");
+        let cluster = start(1, setup).await;
+        let node = match is_at_leader {
+            true => cluster.leader().await,
+            false => cluster.followers().await[0],
+        };
+        let member = Member::new(0);
+        drop(member.start(&cluster, node).await);
+        let connection = member.reconnect(&cluster, node).await;
+        while member.holds_queue.get() {
+            member.serve(&connection, Duration::from_millis(50)).await;
+        }
+        let admin = cluster.connect_leader().await;
+        admin.delete_topic(TOPIC).await.unwrap();
+        admin.create_topic(&Topic::new(TOPIC, 1)).await.unwrap();
+        for _ in 0..3 {
+            put(&admin, &Message::new(TOPIC, 0, "k", "body")).await;
+        }
+        assert_eq!(admin.consumer_offset("g", TOPIC, 0).await.unwrap(), None);
+        member.serve(&connection, WOKEN_WITHIN).await;
+        assert_eq!(member.resumed_at.get(), Some(1));
+    }
+}
+
 #[apply(simulated)]
 async fn a_new_consumer_and_a_consumer_that_pulls_again_get_no_false_list() {
     let cluster = start(1, Setup::default()).await;
