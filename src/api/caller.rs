@@ -162,6 +162,14 @@ impl Sdk {
         self.language == Language::GO
             || (self.language == Language::JAVA && self.version < VERSION_5)
     }
+
+    /// Returns whether the library takes any error of an offset query for a missing offset, but
+    /// repeats the query after a timeout.
+    pub fn takes_errors_for_missing_offsets(self) -> bool {
+        // The ordinal of `V5_0_0`, whose `RemoteBrokerOffsetStore` distinguishes the errors.
+        const VERSION_WITH_DISTINCT_ERRORS: i32 = 413;
+        self.language == Language::JAVA && self.version < VERSION_WITH_DISTINCT_ERRORS
+    }
 }
 
 /// The programming language of a client library, numbered as in RocketMQ's `LanguageCode`.

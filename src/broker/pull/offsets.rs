@@ -7,7 +7,7 @@ use super::read_replica::recent_bytes;
 use super::reconnections::{Watch, key_of};
 use crate::api::{
     Cause, ClientResponse, CommitOffsetRequest, Language, OffsetResponse, Outcome,
-    QueryOffsetRequest, QueuePosition, QueuePositionRequest, Refusal,
+    QueryOffsetRequest, QueuePosition, QueuePositionRequest, Refusal, Sdk,
 };
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::cluster::endpoint::{Endpoint, Prepared, client};
@@ -83,13 +83,11 @@ enum ErrorMeaning {
     NoOffsetEvenOnTimeout,
 }
 
-/// V5_0_0, the first Java client that distinguishes `QUERY_NOT_FOUND` from other errors
-/// (`RemoteBrokerOffsetStore`).
-const VERSION_WITH_DISTINCT_ERRORS: i32 = 413;
-
 fn error_meaning(language: Language, version: i32) -> ErrorMeaning {
     match language {
-        Language::JAVA if version < VERSION_WITH_DISTINCT_ERRORS => ErrorMeaning::NoOffset,
+        _ if (Sdk { language, version }).takes_errors_for_missing_offsets() => {
+            ErrorMeaning::NoOffset
+        }
         // Go clients before 2.1.1 have this defect, and report the same version as newer ones.
         Language::CPP | Language::GO => ErrorMeaning::NoOffsetEvenOnTimeout,
         _ => ErrorMeaning::RetryLater,

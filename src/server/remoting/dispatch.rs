@@ -75,10 +75,7 @@ impl FrameOrigin {
             login,
             address: self.address,
             listener: self.listener,
-            sdk: Sdk {
-                language: Language(frame.header.language),
-                version: frame.header.version,
-            },
+            sdk: sdk_of(&frame),
         };
         let wire_bytes = frame.raw.len();
         Ok(Request {
@@ -123,6 +120,19 @@ impl FrameOrigin {
     }
 }
 
+fn sdk_of(frame: &Frame) -> Sdk {
+    Sdk {
+        language: Language(frame.header.language),
+        version: frame.header.version,
+    }
+}
+
+/// Returns whether a temporary error would make the client skip messages, while a timeout is safe.
+fn prefers_timeout(frame: &Frame) -> bool {
+    frame.header.code == code::QUERY_CONSUMER_OFFSET
+        && sdk_of(frame).takes_errors_for_missing_offsets()
+}
+
 fn is_exempt(authorizer: &Authorizer, principal: Principal, frame: &Frame) -> bool {
     let config = &authorizer.config;
     // No node manages accounts. A tool that proves the cluster secret still needs a user for that.
@@ -160,7 +170,7 @@ pub fn dispatch<N: Send + Sync>(
 ) -> bool {
     let client = origin.address;
     let (encoder, stats) = (Encoder::of(&frame.header), router.stats());
-    let authorizer = router.authorizer();
+    let (authorizer, prefers_timeout) = (router.authorizer(), prefers_timeout(&frame));
     let login = match origin.authenticate(authorizer, &frame) {
         Ok(login) => login,
         Err(refusal) => {
@@ -168,6 +178,7 @@ pub fn dispatch<N: Send + Sync>(
             // A client moves to its next name server only if the connection closes.
             match origin.channel.filter(|_| must_close) {
                 Some(channel) => channel.close(),
+                None if prefers_timeout && refusal.is_retryable() => {}
                 None => respond(encoder.encode(Err(refusal))),
             }
             return false;
@@ -201,6 +212,7 @@ pub fn dispatch<N: Send + Sync>(
         client,
         audited,
         timing,
+        prefers_timeout,
         respond,
     });
     match request {
@@ -225,6 +237,8 @@ struct FrameResponder<F> {
     one_way_stats: Option<Arc<Stats>>,
     /// The data for measuring the request's latency, or `None` if metrics are disabled.
     timing: Option<Timing>,
+    /// Whether a temporary error gets no response. See [`prefers_timeout`].
+    prefers_timeout: bool,
     respond: F,
 }
 
@@ -238,6 +252,9 @@ struct Timing {
 
 impl<F: FnOnce(Reply) + Send + Sync> Responder for FrameResponder<F> {
     fn respond(self: Box<Self>, outcome: Outcome) {
+        if self.prefers_timeout && outcome.as_ref().is_err_and(Refusal::is_retryable) {
+            return;
+        }
         if let Some(stats) = &self.send_stats {
             stats.send_results.count(&outcome);
         }

@@ -371,6 +371,21 @@ async fn a_restarted_node_remembers_that_a_peer_had_more_entries() {
     assert!(found.contains("cannot verify the credentials"), "{found}");
 }
 
+/// The Java client 4.9 would take the error for a missing offset, and skip its backlog.
+#[apply(simulated)]
+async fn a_node_that_cannot_verify_a_login_lets_the_offset_query_of_java_4_time_out() {
+    let held = Held::start(Absence::Wiped, true).await;
+    let late = connect(&identity("late"), held.cluster.address(held.follower)).await;
+    for (version, has_response) in [(413, true), (409, false)] {
+        let query = Frame {
+            version,
+            ..named(TOPIC).request(request::QUERY_CONSUMER_OFFSET)
+        };
+        let response = late.request_within(query, Duration::from_secs(5)).await;
+        assert_eq!(response.is_ok(), has_response, "{response:?}");
+    }
+}
+
 /// A refilling node votes only if all nodes have responded since its start, so no leader follows.
 #[apply(simulated)]
 async fn a_refill_without_a_leader_revives_no_deleted_user() {
