@@ -5,7 +5,6 @@
 
 mod level;
 #[macro_use]
-mod tagged;
 mod terms;
 
 use std::collections::BTreeMap;
@@ -110,7 +109,7 @@ pub enum WriteKind {
     Messages,
 }
 
-tagged!(WriteKind { 0 => Reclaim, 1 => State, 2 => Messages });
+quorumlog_tagged::tagged!(WriteKind { 0 => Reclaim, 1 => State, 2 => Messages });
 
 /// Minimum number of voters that are not witnesses, in a group with a witness.
 pub(crate) const DATA_VOTERS_MIN: usize = 2;

@@ -7,20 +7,20 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quorumlog_broker::client::{ClientError, Connection, Connector, Request, split_addresses};
+use quorumlog_broker::handlers::status::address::{self, Expected};
+use quorumlog_broker::handlers::status::health::{GroupReport, Probe};
+use quorumlog_broker::handlers::status::report;
+use quorumlog_broker::tls::{self, SecureNet, TlsError};
+use quorumlog_config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
+use quorumlog_protocol::access::{Credentials, Secret};
+use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::env::{Env, Net};
 use tokio_rustls::TlsConnector;
 
 pub(super) use self::discovery::{ServerArgs, concurrently, only_group};
 use super::CliError;
-use quorumlog::access::{Credentials, Secret};
-use quorumlog::broker::status::address::{self, Expected};
-use quorumlog::broker::status::health::{GroupReport, Probe};
-use quorumlog::broker::status::report;
-pub(super) use quorumlog::client::{BrokerGroup, groups_of};
-use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
-use quorumlog::config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
-use quorumlog::protocol::codes::request as code;
-use quorumlog::tls::{self, SecureNet, TlsError};
+pub(super) use quorumlog_broker::client::{BrokerGroup, groups_of};
 
 /// The name server addresses of `quorumlog cluster` with its default ports.
 const NAMESRV: &str = "127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878";

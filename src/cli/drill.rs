@@ -19,12 +19,12 @@ use clap::{Args, Subcommand, ValueEnum as _};
 use quorumlog_drills::drill::report::{Target, Verdict};
 use quorumlog_drills::drill::{Created, Kind, Named, Outage, PROBE_TIMEOUT, Procedure, Settings};
 use quorumlog_drills::{simulator, wire};
+use quorumlog_protocol::access::Credentials;
 
 use self::report::{Clock, create_output_dir, finish, places};
 use super::args::Format;
 use super::client::Identity;
 use super::{CliError, CliResult};
-use quorumlog::access::Credentials;
 
 #[derive(Subcommand, Debug)]
 pub(super) enum DrillCommand {
@@ -138,7 +138,7 @@ impl RunArgs {
 /// Runs a drill command. Exit status 1 is reserved for a violated guarantee, so an error that
 /// aborts the drill exits with status 2.
 pub(super) fn run(command: DrillCommand) -> CliResult {
-    if quorumlog::config::PROFILE == "dev" {
+    if quorumlog_config::PROFILE == "dev" {
         let _ = writeln!(
             std::io::stderr(),
             "quorumlog: this development build is not optimized for speed, so a drill may report \

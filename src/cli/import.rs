@@ -1,9 +1,12 @@
-//! `quorumlog import`. [`quorumlog::import`] implements it.
+//! `quorumlog import`. [`quorumlog_broker::import`] implements it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use quorumlog_broker::client::split_addresses;
+use quorumlog_broker::import::{BrokerConf, Findings, Import, RecordCounts, Report};
+use quorumlog_migration::PLACEHOLDER_ID;
 use quorumlog_raft::env::Env;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -14,9 +17,6 @@ use crate::client::{call_first, concurrently};
 use crate::error::{CliError, CliResult};
 use crate::recover::{check_user, load, other_nodes};
 use crate::serve;
-use quorumlog::client::split_addresses;
-use quorumlog::import::{BrokerConf, Findings, Import, RecordCounts, Report};
-use quorumlog::migration::PLACEHOLDER_ID;
 
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 

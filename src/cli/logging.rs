@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{LazyLock, Mutex};
 
+use quorumlog_config::{LoggingConfig, PROFILE};
 use tracing::field::{Field, Visit};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::{RecordFields, VisitOutput};
@@ -17,7 +18,6 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
 use super::CliError;
-use quorumlog::config::{LoggingConfig, PROFILE};
 
 /// The version, the build profile and the format levels, as in the first log line.
 pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {

@@ -33,7 +33,7 @@ use self::args::manual;
 use self::error::{CliError, CliResult, runtime};
 
 fn main() -> ExitCode {
-    quorumlog::limits::limit_malloc_arenas();
+    quorumlog_api::limits::limit_malloc_arenas();
     match quorumlog_raft::sabotage::warning() {
         Ok(None) => {}
         Ok(Some(warning)) => eprintln!("quorumlog: {warning}"),

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use quorumlog_broker::server::{listener, name_server::Service};
+use quorumlog_config::NameServerConfig;
 use quorumlog_raft::env::Env;
 use tokio::runtime::Builder;
 
 use super::{CliError, CliResult, runtime, serve};
-use quorumlog::config::NameServerConfig;
-use quorumlog::server::{listener, name_server::Service};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct NamesrvArgs {

@@ -2,7 +2,7 @@
 //!
 //! The command automates the manual procedure. It rewrites `brokerRole` and `brokerId` in the
 //! broker's configuration file and signals the broker to restart. The broker then runs the
-//! promotion itself; see [`quorumlog::node::role`]. If the broker does not become the master in
+//! promotion itself; see [`quorumlog_broker::node::role`]. If the broker does not become the master in
 //! time and has not asked the other brokers to follow it, the command restores the file.
 
 use std::collections::BTreeMap;
@@ -14,6 +14,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use quorumlog_broker::client::{ClientError, Connector, Request};
+use quorumlog_broker::handlers::status::health::NodeReport;
+use quorumlog_broker::handlers::status::report;
+use quorumlog_broker::node::role::RoleFiles;
+use quorumlog_config::{BrokerRole, Config, Inspection, Variables, promoted};
+use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::candidate_of;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::{Vote, identity_of, vote_of};
@@ -27,12 +33,6 @@ use super::args::{Confirm, Format};
 use super::client::Identity;
 use super::error::{CliError, CliResult, runtime};
 use super::serve::RESTART_SIGNAL;
-use quorumlog::broker::status::health::NodeReport;
-use quorumlog::broker::status::report;
-use quorumlog::client::{ClientError, Connector, Request};
-use quorumlog::config::{BrokerRole, Config, Inspection, Variables, promoted};
-use quorumlog::node::role::RoleFiles;
-use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct PromoteArgs {

@@ -1,4 +1,4 @@
-//! `quorumlog backup` and `quorumlog recover`. [`quorumlog::node::recover`] implements both.
+//! `quorumlog backup` and `quorumlog recover`. [`quorumlog_broker::node::recover`] implements both.
 
 mod directories;
 mod freshness;
@@ -8,21 +8,21 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use quorumlog_broker::node::recover::{self, RecoverError, Recovered, Recovery, Summary};
+use quorumlog_broker::node::rehearsal;
+use quorumlog_broker::node::salvage::Salvage;
+use quorumlog_config::{AddressError, Config, check_address};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::{OfflineError, Purpose, Sources, TailChanges, TailChoice, Unchecked};
+use quorumlog_store::salvage::Report;
+use quorumlog_store::space::Demand;
+use quorumlog_store::{QueueEnd, StoreError};
 use tokio::runtime::Builder;
 
 use self::json::{BackupOutput, IntactLog, LogOutput, NewGroup, RecoverOutput, SalvagedLog};
 use super::args::{Confirm, Format, ProgressLine};
 use super::error::{CliError, CliResult, runtime};
 use super::serve;
-use quorumlog::config::{AddressError, Config, check_address};
-use quorumlog::node::recover::{self, RecoverError, Recovered, Recovery, Summary};
-use quorumlog::node::rehearsal;
-use quorumlog::node::salvage::Salvage;
-use quorumlog::store::salvage::Report;
-use quorumlog::store::space::Demand;
-use quorumlog::store::{QueueEnd, StoreError};
 
 /// Maximum length of `--reason` in bytes. The audit is part of every checkpoint and status report.
 const REASON_BYTES_MAX: usize = 200;
@@ -197,7 +197,7 @@ fn recover_node(args: &RecoverArgs, config: Config) -> CliResult {
     } else {
         other_nodes(&config)
     };
-    let env = quorumlog::node::secured(Env::real(), &config);
+    let env = quorumlog_broker::node::secured(Env::real(), &config);
     let env = env.map_err(CliError::of)?;
     let Outcome { log, done } = match args.from.as_slice() {
         [] if args.accept_loss => Err(CliError::new(

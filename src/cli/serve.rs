@@ -1,6 +1,6 @@
 //! `quorumlog serve`: runs one node as a process.
 //!
-//! [`quorumlog::node`] starts and stops the node. This module handles the process around it: flags,
+//! [`quorumlog_broker::node`] starts and stops the node. This module handles the process around it: flags,
 //! signals, resource limits, and re-executing the program when the node must restart.
 
 use std::convert::Infallible;
@@ -13,6 +13,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use quorumlog_broker::node::{self, RunningNode, StartOptions};
+use quorumlog_broker::server::listener::fit_to_machine;
+use quorumlog_config::{Config, Variables};
 use quorumlog_raft::Group;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;
@@ -24,9 +27,6 @@ use tokio::sync::oneshot;
 
 use super::error::{CliError, CliResult, runtime};
 use super::logging;
-use quorumlog::config::{Config, Variables};
-use quorumlog::node::{self, RunningNode, StartOptions};
-use quorumlog::server::listener::fit_to_machine;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct ServeArgs {

@@ -3,8 +3,8 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use quorumlog::protocol::message::Properties;
-use quorumlog::protocol::sql::Sql;
+use quorumlog_protocol::message::Properties;
+use quorumlog_protocol::sql::Sql;
 
 /// The properties that a Java producer and the broker add to each message, plus three user
 /// properties.

@@ -23,7 +23,7 @@ export async function open(t, url, dir, options) {
   page.on("request", request => request.isNavigationRequest()
     || (request.url().startsWith(new URL(page.url()).origin) && request.method() === "GET") || errors.push(request.url()));
   if (process.env.PAGE_FROM_SOURCE) {
-    await page.route(/\.(js|css)$/, route => route.fulfill({ path: `${ROOT}src/server/web/page${new URL(route.request().url()).pathname}` }));
+    await page.route(/\.(js|css)$/, route => route.fulfill({ path: `${ROOT}src/broker/src/server/web/page${new URL(route.request().url()).pathname}` }));
   }
   await patiently(() => page.goto(url));
   const says = (where, pattern) => patiently(async () => assert.match(await page.locator(where).first().innerText(), new RegExp(pattern, "s")));

@@ -5,7 +5,7 @@ import fs from "node:fs";
 import test from "node:test";
 import { ROOT, read } from "./group.js";
 
-const PAGE = "src/server/web/page/";
+const PAGE = "src/broker/src/server/web/page/";
 const STRING = /"(?:[^"\\]|\\.)*"/gs;
 const CALL = new RegExp(`\\bt\\((${STRING.source})`, "g");
 // Literals that look like texts, but are commands or a language's own name.
@@ -69,7 +69,7 @@ test("nested reasons, labels and lists are translated, and an unknown code is ke
 });
 
 test("the page explains each status of a message", () => {
-  const [variants] = captures(code("src/server/web/tracking.rs"), /enum Status \{(.*?)\}/gs);
+  const [variants] = captures(code("src/broker/src/server/web/tracking.rs"), /enum Status \{(.*?)\}/gs);
   const explained = captures(code(`${PAGE}tracking.js`), /^ {2}(\w+): \[/gm);
   assert.deepEqual(explained, variants.match(/\w+/g));
 });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlog::store::Command;
+use quorumlog_store::Command;
 use tokio::time::Instant;
 
 use crate::input::Input;

@@ -2,14 +2,14 @@
 //! names.
 
 use bytes::Bytes;
-use quorumlog::protocol::body::{CheckClientConfig, Heartbeat, LockBatch};
-use quorumlog::protocol::filter::Filter;
-use quorumlog::protocol::message::{
+use quorumlog_protocol::body::{CheckClientConfig, Heartbeat, LockBatch};
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::{
     Properties, Record, offset_message_id, parse_offset_message_id, push_batch_item, records,
     split_batch, tags_code,
 };
-use quorumlog::protocol::names::{check_group, check_topic};
-use quorumlog::protocol::sql::Sql;
+use quorumlog_protocol::names::{check_group, check_topic};
+use quorumlog_protocol::sql::Sql;
 
 fn check_record(record: &Record<'_>) {
     let _ = (

@@ -2,7 +2,7 @@
 //! size.
 
 use bytes::BytesMut;
-use quorumlog::protocol::frame::{Frame, FrameError};
+use quorumlog_protocol::frame::{Frame, FrameError};
 
 /// Returns the frames of a stream and its final state, when `piece` bytes arrive at a time.
 fn decode(stream: &[u8], piece: usize) -> (Vec<Frame>, Option<FrameError>) {

@@ -8,8 +8,8 @@ use bytes::{Buf, Bytes};
 use http_body_util::{BodyExt, Full};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
-use quorumlog::protocol::grpc::{self, Content, PATH_PREFIX, Resource};
-use quorumlog::server::grpc::{Connection, Service, serve_call};
+use quorumlog_broker::server::grpc::{Connection, Service, serve_call};
+use quorumlog_protocol::grpc::{self, Content, PATH_PREFIX, Resource};
 use tokio::time::{sleep, timeout};
 
 use crate::input::Input;

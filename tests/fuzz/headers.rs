@@ -4,10 +4,10 @@
 use std::fmt;
 
 use bytes::{BufMut, BytesMut};
-use quorumlog::protocol::codes::request;
-use quorumlog::protocol::frame::{Frame, Reply};
-use quorumlog::protocol::request::CreateTopic;
-use quorumlog::server::remoting::decode;
+use quorumlog_broker::server::remoting::decode;
+use quorumlog_protocol::codes::request;
+use quorumlog_protocol::frame::{Frame, Reply};
+use quorumlog_protocol::request::CreateTopic;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 

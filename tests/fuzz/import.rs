@@ -11,8 +11,8 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;
-use quorumlog::config::Config;
-use quorumlog::import::{Findings, Import, ImportError, Report};
+use quorumlog_broker::import::{Findings, Import, ImportError, Report};
+use quorumlog_config::Config;
 use quorumlog_raft::env::Env;
 
 const STORES: [(&str, &str); 3] = [

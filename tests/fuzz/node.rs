@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
-use quorumlog::api::{Listener, Principal};
-use quorumlog::config::Config;
-use quorumlog::node::{self, RunningNode, StartOptions};
-use quorumlog::protocol::frame::{Frame, Reply};
-use quorumlog::server::remoting::{Arrival, FrameOrigin, dispatch};
+use quorumlog_api::{Listener, Principal};
+use quorumlog_broker::node::{self, RunningNode, StartOptions};
+use quorumlog_broker::server::remoting::{Arrival, FrameOrigin, dispatch};
 use quorumlog_chaos::requests::Subject;
+use quorumlog_config::Config;
 use quorumlog_drills::wire::{self, HeaderKind};
+use quorumlog_protocol::frame::{Frame, Reply};
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::{Clock, Env, Net, PeerListener, PeerStream, WriterMode};
 use tokio::io::DuplexStream;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bincode::Options;
-use quorumlog::api::{Caller, ClientRequest, ProposeRequest};
-use quorumlog::server::remoting::decode;
-use quorumlog::store::{Command, Deadline, ForwardedId, WriteId};
+use quorumlog_api::{Caller, ClientRequest, ProposeRequest};
+use quorumlog_broker::server::remoting::decode;
 use quorumlog_chaos::requests::peer_handshake::{self, Hello, frame};
+use quorumlog_store::{Command, Deadline, ForwardedId, WriteId};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;

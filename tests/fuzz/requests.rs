@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorumlog::api::Listener;
-use quorumlog::protocol::codes::request;
+use quorumlog_api::Listener;
 use quorumlog_chaos::requests::Subject;
 use quorumlog_drills::wire::Frame;
+use quorumlog_protocol::codes::request;
 use serde_json::Value;
 
 use crate::input::Input;

@@ -126,7 +126,7 @@ def check_shapes(node):
     assert len(GOLDEN) == 44
     assert sorted(set(GOLDEN) - set(ours)) == sorted(excused)
     assert list(ours) == usual(
-        re.findall(r"(?m)^\w+", (ROOT / "src/server/web/metrics.txt").read_text())
+        re.findall(r"(?m)^\w+", (ROOT / "src/broker/src/server/web/metrics.txt").read_text())
     )
     for name, shape in ours.items():
         assert name.startswith("quorumlog_") or shape == GOLDEN[name], name

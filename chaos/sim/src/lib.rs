@@ -1,6 +1,6 @@
 //! Deterministic simulation of quorumlog. A seed always produces the same run.
 //!
-//! Real nodes, started through [`quorumlog::node::start`], run in one thread on simulated disks,
+//! Real nodes, started through [`quorumlog_broker::node::start`], run in one thread on simulated disks,
 //! network and clocks.
 //!
 //! - [`plan`] derives the sizes, workload and fault schedule from the seed.

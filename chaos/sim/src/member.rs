@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
-use quorumlog::config::Config;
+use quorumlog_config::Config;
 use quorumlog_raft::env::faulty::FaultyFiles;
 
 use crate::check::counts::Counters;

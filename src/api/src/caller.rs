@@ -3,10 +3,9 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
+use quorumlog_protocol::access::LoginId;
+use quorumlog_protocol::header::{LANGUAGE_CPP, LANGUAGE_GO, LANGUAGE_JAVA, LANGUAGE_OTHER};
 use serde::{Deserialize, Serialize};
-
-use crate::access::LoginId;
-use crate::protocol::header::{LANGUAGE_CPP, LANGUAGE_GO, LANGUAGE_JAVA, LANGUAGE_OTHER};
 
 /// The sender of a request. A forwarded request keeps the caller of the original request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +103,7 @@ pub enum Principal {
     Node,
 }
 
-quorumlog_raft::tagged!(Principal { 0 => Anonymous(address), 1 => Admin, 2 => Node });
+quorumlog_tagged::tagged!(Principal { 0 => Anonymous(address), 1 => Admin, 2 => Node });
 
 /// The result of authentication. The node that receives a request from a client decides it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +117,7 @@ pub enum Login {
     Restricted(LoginId),
 }
 
-quorumlog_raft::tagged!(Login { 0 => Exempt, 1 => Authenticated(id), 2 => Restricted(id) });
+quorumlog_tagged::tagged!(Login { 0 => Exempt, 1 => Authenticated(id), 2 => Restricted(id) });
 
 impl Login {
     /// Returns the id of the verified user.
@@ -143,7 +142,7 @@ pub enum Listener {
     Grpc,
 }
 
-quorumlog_raft::tagged!(Listener { 0 => Broker, 1 => WriteFront, 2 => NameServer, 3 => Grpc });
+quorumlog_tagged::tagged!(Listener { 0 => Broker, 1 => WriteFront, 2 => NameServer, 3 => Grpc });
 
 /// A client library and its version. Handlers use both to work around client defects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quorumlog_protocol::header::SentExt;
 
 use super::produce::SendRequest;
 use super::refusal::Outcome;
-use crate::protocol::header::SentExt;
 
 /// Delivers the outcome of one request to its client.
 ///
@@ -27,7 +27,7 @@ impl Responder for tokio::sync::oneshot::Sender<Outcome> {
 
 /// Returns a number that is unique within this process. All transports must take the ids of their
 /// connections from here, because they share one registry of clients.
-pub(crate) fn next_id() -> u64 {
+pub fn next_id() -> u64 {
     static NEXT_ID: AtomicU64 = AtomicU64::new(1);
     NEXT_ID.fetch_add(1, Ordering::Relaxed)
 }

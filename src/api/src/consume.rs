@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_protocol::body::{LockBatch, MessageQueue};
+use quorumlog_protocol::pop::Mode;
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::body::{LockBatch, MessageQueue};
-use crate::protocol::pop::Mode;
 
 /// Reads messages of one queue from an offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,7 +88,7 @@ pub enum PullStatus {
     OffsetReset,
 }
 
-quorumlog_raft::tagged!(PullStatus {
+quorumlog_tagged::tagged!(PullStatus {
     0 => Found,
     1 => NoMatch,
     2 => NotInMemory,
@@ -197,7 +196,7 @@ pub enum QueuePosition {
     FirstStoreTime,
 }
 
-quorumlog_raft::tagged!(QueuePosition {
+quorumlog_tagged::tagged!(QueuePosition {
     0 => First,
     1 => End,
     2 => At { time_ms, upper },

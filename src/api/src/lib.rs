@@ -1,16 +1,20 @@
-//! Transport-independent requests, responses and errors.
+//! Transport-independent requests, responses and errors, and the [`limits`] on requests.
 //!
 //! A transport decodes a request once into a [`ClientRequest`], identifies its [`Caller`], and
 //! encodes the [`Outcome`]. The router, the data-plane handlers and forwarding between nodes use
-//! only these types. All values are owned and serializable, and this module performs no I/O.
+//! only these types. They are owned and serializable.
 //!
 //! Admin requests exist only in the remoting protocol, so they stay frames
 //! ([`ClientRequest::Admin`]).
+
+#![warn(missing_docs, clippy::missing_errors_doc)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod caller;
 mod channel;
 mod consume;
 mod layout;
+pub mod limits;
 mod membership;
 mod pop;
 mod produce;
@@ -21,7 +25,7 @@ mod request;
 mod response;
 
 pub use caller::{Caller, Language, Listener, Login, Owner, Principal, Sdk};
-pub(crate) use channel::next_id;
+pub use channel::next_id;
 pub use channel::{ClientChannel, Responder, ServerCommand};
 pub use consume::{
     AssignmentResponse, CommitOffsetRequest, ConsumerListRequest, DeliveryRateRequest,
@@ -44,7 +48,7 @@ pub use produce::{
 };
 pub use reason::{Names, Reason};
 pub use refusal::{Cause, Outcome, Refusal};
-pub(crate) use request::REPLY_WITHIN;
+pub use request::REPLY_WITHIN;
 pub use request::{
     ClientRequest, NodeReportRequest, Payload, ProposeRequest, RequestKind, RouteRequest,
 };

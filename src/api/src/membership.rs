@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use quorumlog_protocol::body::ConsumerData;
 use quorumlog_raft::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
-use crate::protocol::body::ConsumerData;
 
 /// One run of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub enum Presence {
     Left,
 }
 
-quorumlog_raft::tagged!(Presence {
+quorumlog_tagged::tagged!(Presence {
     0 => Connected(process, connection),
     1 => Detached,
     2 => Disconnected,
@@ -72,7 +72,7 @@ pub enum MembersRequest {
     Poll(Option<MemberCursor>),
 }
 
-quorumlog_raft::tagged!(MembersRequest { 0 => Push(records), 1 => Poll(cursor) });
+quorumlog_tagged::tagged!(MembersRequest { 0 => Push(records), 1 => Poll(cursor) });
 
 /// The response to [`MembersRequest::Poll`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

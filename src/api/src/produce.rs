@@ -4,9 +4,8 @@ use std::net::SocketAddrV4;
 
 use bytes::Bytes;
 use compact_str::CompactString;
+use quorumlog_protocol::recall::RecallHandle;
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::recall::RecallHandle;
 
 /// Stores one message, or a batch of messages in one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +69,7 @@ pub enum MessageType {
     Transaction,
 }
 
-quorumlog_raft::tagged!(MessageType { 0 => Normal, 1 => Fifo, 2 => Delay, 3 => Transaction });
+quorumlog_tagged::tagged!(MessageType { 0 => Normal, 1 => Fifo, 2 => Delay, 3 => Transaction });
 
 impl MessageType {
     /// All types.
@@ -117,7 +116,7 @@ pub enum AckStatus {
     NoSlave,
 }
 
-quorumlog_raft::tagged!(AckStatus { 0 => Replicated, 1 => SlaveTimeout, 2 => NoSlave });
+quorumlog_tagged::tagged!(AckStatus { 0 => Replicated, 1 => SlaveTimeout, 2 => NoSlave });
 
 /// Passes a consumer's reply message to the producer that waits for it. Nothing is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,7 +149,7 @@ pub enum EndTransactionRequest {
     Unknown(HalfMessageRef),
 }
 
-quorumlog_raft::tagged!(EndTransactionRequest {
+quorumlog_tagged::tagged!(EndTransactionRequest {
     0 => Commit(half),
     1 => Rollback(half),
     2 => Unknown(half),

@@ -296,7 +296,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::api::Names;
+    use crate::Names;
 
     #[test]
     fn a_reason_has_its_values_beside_its_text() {
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn each_code_has_a_translation_with_the_same_values_and_commands() {
-        let lines = include_str!("../server/web/page/zh-CN-reports.js").lines();
+        let lines = include_str!("../../broker/src/server/web/page/zh-CN-reports.js").lines();
         let rows = lines.filter_map(|line| line.trim().split_once(": \""));
         let mut translations: BTreeMap<_, _> = rows.collect();
         for (code, text) in ALL {

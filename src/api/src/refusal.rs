@@ -1,12 +1,12 @@
 //! The error type of all requests.
 
+use quorumlog_protocol::access::Denied;
+use quorumlog_protocol::body::BodyError;
+use quorumlog_protocol::frame::truncate_remark;
+use quorumlog_protocol::header::FieldError;
 use quorumlog_raft::{NodeId, ProposeError, Refusal as LogRefusal};
 
 use super::response::ClientResponse;
-use crate::access::Denied;
-use crate::protocol::body::BodyError;
-use crate::protocol::frame::truncate_remark;
-use crate::protocol::header::FieldError;
 
 /// The other causes for which a node reports no free bytes.
 const NO_FREE_BYTES: &str =
@@ -85,7 +85,7 @@ pub enum Refusal {
     NotHere(Box<Outcome>),
 }
 
-quorumlog_raft::tagged!(Refusal {
+quorumlog_tagged::tagged!(Refusal {
     0 => Invalid { cause, message },
     1 => NoQuorum(text),
     2 => NotLeader { leader },
@@ -153,7 +153,7 @@ pub enum Cause {
     WrongMessageType,
 }
 
-quorumlog_raft::tagged!(Cause {
+quorumlog_tagged::tagged!(Cause {
     0 => Malformed,
     1 => InvalidParameter,
     2 => IllegalQueue,

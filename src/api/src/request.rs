@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_protocol::body::{CheckClientConfig, Heartbeat};
+use quorumlog_protocol::frame::Frame;
+use quorumlog_protocol::pop::QueryAssignment;
 use serde::{Deserialize, Serialize};
 
 use super::consume::{
@@ -18,13 +21,10 @@ use super::pop::{
 use super::produce::{
     EndTransactionRequest, RecallRequest, ReplyRequest, SendBackRequest, SendRequest,
 };
-use crate::protocol::body::{CheckClientConfig, Heartbeat};
-use crate::protocol::frame::Frame;
-use crate::protocol::pop::QueryAssignment;
 
 /// The default time from the arrival of a request to its response. It is below the clients'
 /// default timeout of 3 s.
-pub(crate) const REPLY_WITHIN: Duration = Duration::from_millis(2600);
+pub const REPLY_WITHIN: Duration = Duration::from_millis(2600);
 
 /// The content of one variant of [`ClientRequest`].
 pub trait Payload {
@@ -43,7 +43,7 @@ macro_rules! requests {
             Admin(Box<Frame>),
         }
 
-        quorumlog_raft::tagged!(ClientRequest {
+        quorumlog_tagged::tagged!(ClientRequest {
             $($tag => $variant(payload),)*
             31 => Admin(frame),
         });

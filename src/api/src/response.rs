@@ -1,15 +1,15 @@
 //! The set of all responses.
 
 use bytes::Bytes;
+use quorumlog_protocol::body::{MessageQueue, TopicRoute};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
 
 use super::consume::{AssignmentResponse, HeartbeatResponse, OffsetResponse, PullResponse};
 use super::layout::LayoutResponse;
 use super::membership::MembersResponse;
 use super::pop::{ChangeInvisibleResponse, NotificationResponse, PeekResponse, PopResponse};
 use super::produce::{AckStatus, RecallResponse, SendResponse};
-use crate::protocol::body::{MessageQueue, TopicRoute};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
 
 /// The result of a request that was carried out.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,7 +60,7 @@ pub enum ClientResponse {
     Applied(u64),
 }
 
-quorumlog_raft::tagged!(ClientResponse {
+quorumlog_tagged::tagged!(ClientResponse {
     0 => Done,
     1 => Send(response),
     2 => Reply(queue),

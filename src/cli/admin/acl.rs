@@ -4,6 +4,12 @@ pub(crate) mod user;
 
 use std::path::{Path, PathBuf};
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::access::plain::{self, Account};
+use quorumlog_protocol::access::wire::{self, AclInfo, EntryInfo, PolicyInfo};
+use quorumlog_protocol::access::{Pattern, password};
+use quorumlog_protocol::body;
+use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 use serde_json::json;
 
@@ -12,12 +18,6 @@ use super::cluster::{Cluster, Common};
 use super::output;
 use crate::CliError;
 use crate::args::Confirm;
-use quorumlog::access::plain::{self, Account};
-use quorumlog::access::wire::{self, AclInfo, EntryInfo, PolicyInfo};
-use quorumlog::access::{Pattern, password};
-use quorumlog::client::Request;
-use quorumlog::protocol::body;
-use quorumlog::protocol::codes::request as code;
 
 const COLUMNS: [&str; 7] = [
     "broker", "user", "policy", "resource", "decision", "actions", "sources",

@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Once;
 use std::time::Duration;
 
+use quorumlog_broker::client::{ClientError, Connection, Request, Response};
+use quorumlog_protocol::body::offsets::read_rows;
+use quorumlog_protocol::body::stats::{Progress, QueueEnds};
+use quorumlog_protocol::body::{MessageQueue, TopicSettings};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::names;
+use quorumlog_protocol::remarks::RemarkCause;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::client::{self, BrokerGroup};
 use crate::{CliError, runtime};
-use quorumlog::client::{ClientError, Connection, Request, Response};
-use quorumlog::protocol::body::offsets::read_rows;
-use quorumlog::protocol::body::stats::{Progress, QueueEnds};
-use quorumlog::protocol::body::{MessageQueue, TopicSettings};
-use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::names;
-use quorumlog::protocol::remarks::RemarkCause;
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The request timeout. It exceeds the time for which a node waits for a leader.

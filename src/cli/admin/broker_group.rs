@@ -8,6 +8,11 @@ pub(crate) mod settings;
 
 use std::path::{Path, PathBuf};
 
+use quorumlog_broker::client::{ClientError, Connection, Connector, Request, split_addresses};
+use quorumlog_config::{Config, Inspection};
+use quorumlog_migration::{self as migration, AccountsSummary, Addition};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::permission::{PERM_READ, PERM_READ_WRITE};
 use quorumlog_raft::log::identity_of;
 use serde::Serialize;
 use serde_json::json;
@@ -19,11 +24,6 @@ use super::broker::CONNECT_TIMEOUT;
 use crate::CliError;
 use crate::args::Confirm;
 use crate::client::{self, Identity, concurrently, groups_of};
-use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
-use quorumlog::config::{Config, Inspection};
-use quorumlog::migration::{self, AccountsSummary, Addition};
-use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::permission::{PERM_READ, PERM_READ_WRITE};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum BrokerGroupCommand {

@@ -5,6 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_broker::client::{ClientError, Request};
+use quorumlog_protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::message::{parse_offset_message_id, record_json};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -13,10 +17,6 @@ use super::broker::Broker;
 use super::cluster::{Cluster, Common, InGroup, PerGroup, Total};
 use super::output::{cell, counted, time, to_json};
 use crate::{CliError, args};
-use quorumlog::client::{ClientError, Request};
-use quorumlog::protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
-use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::message::{parse_offset_message_id, record_json};
 
 const NOUN: &str = "dead letter";
 

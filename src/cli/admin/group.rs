@@ -8,6 +8,9 @@ mod reset;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::body::MessageQueue;
+use quorumlog_protocol::body::stats::Progress;
+use quorumlog_protocol::names::is_retry_topic;
 use serde::Serialize;
 
 use super::broker::{Broker, lag, no_such_topic};
@@ -16,9 +19,6 @@ use super::dead_letter;
 use super::output::counted;
 use crate::CliError;
 use crate::args::{Confirm, when};
-use quorumlog::protocol::body::MessageQueue;
-use quorumlog::protocol::body::stats::Progress;
-use quorumlog::protocol::names::is_retry_topic;
 
 const GROUP_CREATION_HINT: &str = "A group is created when its first consumer starts, for example \
                                    with `quorumlog read TOPIC --group NAME`";

@@ -2,6 +2,11 @@
 
 use std::process::ExitCode;
 
+use quorumlog_broker::client::Request;
+use quorumlog_broker::handlers::placement::rules::{Obstacle, better_leaders, can_lead};
+use quorumlog_broker::handlers::status::health::{GroupReport, NodeReport};
+use quorumlog_config::node_id;
+use quorumlog_protocol::codes::request;
 use quorumlog_raft::{NodeId, NodeName};
 use serde_json::json;
 
@@ -9,11 +14,6 @@ use super::cluster::Common;
 use super::nodes::{Nodes, member};
 use super::output;
 use crate::{CliError, CliResult};
-use quorumlog::broker::placement::rules::{Obstacle, better_leaders, can_lead};
-use quorumlog::broker::status::health::{GroupReport, NodeReport};
-use quorumlog::client::Request;
-use quorumlog::config::node_id;
-use quorumlog::protocol::codes::request;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum LeaderCommand {

@@ -4,6 +4,10 @@ use std::mem::discriminant;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use quorumlog_broker::client::Request;
+use quorumlog_broker::handlers::placement::rules::{StopError, copies_without, may_stop};
+use quorumlog_broker::handlers::status::health::Member;
+use quorumlog_protocol::codes::request;
 use serde::Serialize;
 use serde_json::json;
 
@@ -12,10 +16,6 @@ use crate::admin::cluster::Common;
 use crate::admin::output;
 use crate::error::exit_status;
 use crate::{CliError, CliResult, args};
-use quorumlog::broker::placement::rules::{StopError, copies_without, may_stop};
-use quorumlog::broker::status::health::Member;
-use quorumlog::client::Request;
-use quorumlog::protocol::codes::request;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time in which a missing leader is an expected effect of the transfer.

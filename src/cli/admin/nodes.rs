@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use quorumlog_broker::client::{ClientError, Request};
+use quorumlog_broker::handlers::status::health::{GroupReport, Member};
+use quorumlog_config::node_id;
+use quorumlog_protocol::codes::response;
+
 use crate::CliError;
 use crate::client::{ServerArgs, call_first, connector, group_report};
-use quorumlog::broker::status::health::{GroupReport, Member};
-use quorumlog::client::{ClientError, Request};
-use quorumlog::config::node_id;
-use quorumlog::protocol::codes::response;
 
 const TIMEOUT: Duration = Duration::from_secs(4);
 

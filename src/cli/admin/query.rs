@@ -5,15 +5,15 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
+use quorumlog_broker::client::{ClientError, Connection, QueryResult, StoredMessage, resolves_to};
+use quorumlog_protocol::message::{Record, parse_offset_message_id, property};
+use quorumlog_protocol::names::is_pending_topic;
 use serde::Serialize;
 
 use super::output;
 use crate::args::Format;
 use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently};
 use crate::error::{CliResult, UNKNOWN};
-use quorumlog::client::{ClientError, Connection, QueryResult, StoredMessage, resolves_to};
-use quorumlog::protocol::message::{Record, parse_offset_message_id, property};
-use quorumlog::protocol::names::is_pending_topic;
 
 #[derive(clap::Args, Debug)]
 #[command(

@@ -8,16 +8,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use quorumlog_broker::client::{Pull, StoredMessage};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::message::{Record, record_json};
+use quorumlog_protocol::names;
+use quorumlog_protocol::names::TOOLS_GROUP;
+
 use super::broker::{Broker, lag, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
 use super::output::{cell, counted, to_json};
 use crate::CliError;
 use crate::args::when;
-use quorumlog::client::{Pull, StoredMessage};
-use quorumlog::protocol::codes::response;
-use quorumlog::protocol::message::{Record, record_json};
-use quorumlog::protocol::names;
-use quorumlog::protocol::names::TOOLS_GROUP;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SESSION_LENGTH: Duration = Duration::from_secs(10);

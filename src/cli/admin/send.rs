@@ -10,6 +10,9 @@ mod records;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use quorumlog_broker::client::{Connection, NewMessage};
+use quorumlog_protocol::message::{new_unique_key, property};
+use quorumlog_protocol::permission::PERM_WRITE;
 use quorumlog_raft::env::Env;
 
 use self::destination::{Destination, PRODUCER_GROUP};
@@ -18,9 +21,6 @@ use self::input::lines;
 use super::broker::{Broker, CONNECT_TIMEOUT, no_such_topic};
 use crate::CliError;
 use crate::client::{BrokerGroup, call_first, only_group};
-use quorumlog::client::{Connection, NewMessage};
-use quorumlog::protocol::message::{new_unique_key, property};
-use quorumlog::protocol::permission::PERM_WRITE;
 
 pub(crate) fn run(args: &SendArgs) -> Result<(), CliError> {
     let Some(topic) = args.topic.as_deref().filter(|_| !args.records) else {

@@ -13,6 +13,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use quorumlog_api::{Reason, reasons};
+use quorumlog_broker::client::{ClientError, Request};
+use quorumlog_broker::handlers::status::health::{
+    GroupReport, Health, Member, NodeReport, Probe, State,
+};
+use quorumlog_broker::handlers::status::report;
+use quorumlog_broker::handlers::status::settings::Comparison;
+use quorumlog_broker::handlers::status::upgrade::{Stage, Upgrade};
+use quorumlog_protocol::codes::request as code;
+
 use self::across::Across;
 use self::json::{GroupFields, NodeFields, StatusRow};
 use self::nodes::{NodeStatus, TIMEOUT, best_informed, missing_witnesses, reports};
@@ -21,13 +31,6 @@ use super::output;
 use crate::CliResult;
 use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently, connector};
 use crate::error::UNKNOWN;
-use quorumlog::api::{Reason, reasons};
-use quorumlog::broker::status::health::{GroupReport, Health, Member, NodeReport, Probe, State};
-use quorumlog::broker::status::report;
-use quorumlog::broker::status::settings::Comparison;
-use quorumlog::broker::status::upgrade::{Stage, Upgrade};
-use quorumlog::client::{ClientError, Request};
-use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Args, Debug)]
 #[command(

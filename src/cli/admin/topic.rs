@@ -4,6 +4,12 @@ mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::attributes::{Scope, has_effect};
+use quorumlog_protocol::body::stats::QueueEnds;
+use quorumlog_protocol::body::{MessageQueue, TopicSettings};
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::names;
 use serde::Serialize;
 use serde_json::json;
 
@@ -13,12 +19,6 @@ use super::cluster::{Cluster, Common, InGroup, PerGroup, Total};
 use super::output::{NO_EFFECT, counted, time};
 use crate::CliError;
 use crate::args::Confirm;
-use quorumlog::client::Request;
-use quorumlog::protocol::attributes::{Scope, has_effect};
-use quorumlog::protocol::body::stats::QueueEnds;
-use quorumlog::protocol::body::{MessageQueue, TopicSettings};
-use quorumlog::protocol::codes::request as code;
-use quorumlog::protocol::names;
 
 type Queues = Vec<(MessageQueue, QueueEnds)>;
 

@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::message::{offset_message_id, records};
+use quorumlog_protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -11,10 +15,6 @@ use super::cluster::{Cluster, Common};
 use super::output::{counted, time};
 use crate::CliError;
 use crate::args::Confirm;
-use quorumlog::client::Request;
-use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::message::{offset_message_id, records};
-use quorumlog::protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum TransactionCommand {

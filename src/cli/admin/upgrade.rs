@@ -4,6 +4,10 @@
 
 use std::time::{Duration, Instant};
 
+use quorumlog_broker::client::Request;
+use quorumlog_broker::handlers::status::health::{GroupReport, Member};
+use quorumlog_broker::handlers::status::upgrade::{Stage, Upgrade};
+use quorumlog_protocol::codes::request::FINALIZE_UPGRADE;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -13,10 +17,6 @@ use crate::admin::broker::Broker;
 use crate::admin::cluster::{Cluster, Common};
 use crate::admin::output;
 use crate::args::{Confirm, positive_duration};
-use quorumlog::broker::status::health::{GroupReport, Member};
-use quorumlog::broker::status::upgrade::{Stage, Upgrade};
-use quorumlog::client::Request;
-use quorumlog::protocol::codes::request::FINALIZE_UPGRADE;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use quorumlog_broker::client::{ClientError, Request};
+use quorumlog_protocol::codes::{request, response};
 use serde::Serialize;
 
 use crate::args::{Confirm, Format, positive_duration};
 use crate::client::{RequestError, ServerArgs, call_first};
 use crate::{CliError, CliResult};
-use quorumlog::client::{ClientError, Request};
-use quorumlog::protocol::codes::{request, response};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -7,6 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use hdrhistogram::Histogram;
+use quorumlog_protocol::access::signature;
+use quorumlog_protocol::codes::{request, response};
+use quorumlog_protocol::frame::{Frame, encode_request};
+use quorumlog_protocol::header::SentExt;
+use quorumlog_protocol::message::Record;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::args::ConsumeArgs;
@@ -17,11 +22,6 @@ use super::window::Window;
 use crate::client::Identity;
 use crate::error::exit_status;
 use crate::{CliError, CliResult};
-use quorumlog::access::signature;
-use quorumlog::protocol::codes::{request, response};
-use quorumlog::protocol::frame::{Frame, encode_request};
-use quorumlog::protocol::header::SentExt;
-use quorumlog::protocol::message::Record;
 
 const GROUP: &str = "BenchConsumer";
 /// The delay before a pull that returned no messages is retried.

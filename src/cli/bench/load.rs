@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use quorumlog_protocol::codes::response;
 use quorumlog_raft::env::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -16,7 +17,6 @@ use super::replies::Replies;
 use super::target::{Finder, Target};
 use super::template::{Keys, OPAQUE_BASE, OPAQUE_RANGE, Shape, Template};
 use crate::client::Identity;
-use quorumlog::protocol::codes::response;
 
 /// The delay after a rejected send, which prevents a busy loop.
 const PAUSE: Duration = Duration::from_millis(10);

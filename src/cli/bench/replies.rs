@@ -1,6 +1,6 @@
 //! A scanner for the responses to sends.
 
-use quorumlog::protocol::codes::response;
+use quorumlog_protocol::codes::response;
 
 /// The maximum accepted size of a response, in bytes. A send response has no body.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
@@ -101,9 +101,10 @@ fn number_after(header: &[u8], name: &[u8]) -> Option<i32> {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_protocol::frame::Reply;
+
     use super::*;
     use bytes::BytesMut;
-    use quorumlog::protocol::frame::Reply;
 
     fn feed(replies: &mut Replies, bytes: &[u8]) {
         for part in bytes.chunks(50_000) {

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use quorumlog_broker::client::{QueueData, Request, TopicRoute};
+use quorumlog_config::PROFILE;
+use quorumlog_protocol::codes::{request, response};
+use quorumlog_protocol::permission::PERM_READ_WRITE;
+
 use super::args::Common;
 use crate::CliError;
 use crate::client::{BrokerGroup, RequestError, ServerArgs, call_first, concurrently};
-use quorumlog::client::{QueueData, Request, TopicRoute};
-use quorumlog::config::PROFILE;
-use quorumlog::protocol::codes::{request, response};
-use quorumlog::protocol::permission::PERM_READ_WRITE;
 
 /// A master or leader that accepts writes for the topic.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,13 +4,12 @@ use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
-
-use quorumlog::access::signature::{self, ACCESS_KEY, SIGNATURE};
-use quorumlog::access::{Credentials, Secret};
-use quorumlog::protocol::codes::request;
-use quorumlog::protocol::frame::encode_request;
-use quorumlog::protocol::header::SentExt;
-use quorumlog::protocol::message::{property, push_property};
+use quorumlog_protocol::access::signature::{self, ACCESS_KEY, SIGNATURE};
+use quorumlog_protocol::access::{Credentials, Secret};
+use quorumlog_protocol::codes::request;
+use quorumlog_protocol::frame::encode_request;
+use quorumlog_protocol::header::SentExt;
+use quorumlog_protocol::message::{property, push_property};
 
 /// The smallest request id. All ids have ten digits, so patching never changes a frame's length.
 pub(super) const OPAQUE_BASE: i32 = 1_000_000_000;
@@ -262,12 +261,13 @@ fn hex(number: u64, place: &mut [u8]) {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_api::{ClientRequest, SendRequest};
+    use quorumlog_broker::server::remoting::decode;
+    use quorumlog_protocol::frame::Frame;
+    use quorumlog_protocol::message::{Properties, split_batch};
+
     use super::*;
     use bytes::Bytes;
-    use quorumlog::api::{ClientRequest, SendRequest};
-    use quorumlog::protocol::frame::Frame;
-    use quorumlog::protocol::message::{Properties, split_batch};
-    use quorumlog::server::remoting::decode;
 
     fn send_in(frame: &Frame) -> SendRequest {
         match decode(frame.clone()) {

@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use quorumlog_broker::client::{
+    BrokerGroup, ClientError, groups_of, merge_groups, split_addresses,
+};
+use quorumlog_protocol::codes::response;
+
 use super::{
     CREDENTIALS_HINT, Identity, NAMESRV, RequestError, TLS_HINT, call_first, default_name_servers,
 };
 use crate::CliError;
-use quorumlog::client::{BrokerGroup, ClientError, groups_of, merge_groups, split_addresses};
-use quorumlog::protocol::codes::response;
 
 /// The time to wait for the other name servers after the first name server has listed a group.
 const GRACE: Duration = Duration::from_millis(300);

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog::broker::status::health::{GroupReport, State};
-use quorumlog::broker::status::report;
-use quorumlog::client::{ClientError, Request};
-use quorumlog::protocol::codes::request as code;
+use quorumlog_broker::client::{ClientError, Request};
+use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_broker::handlers::status::report;
 use quorumlog_drills::cluster::View;
+use quorumlog_protocol::codes::request as code;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorumlog::client::{ClientError, Connection, Request};
-use quorumlog::protocol::codes::request as code;
+use quorumlog_broker::client::{ClientError, Connection, Request};
 use quorumlog_drills::checker::{self, Options, Report};
 use quorumlog_drills::cluster::{View, agreed_leader};
 use quorumlog_drills::history::{Call, Event, Recorder, Reply, What};
 use quorumlog_drills::wire::Topic;
 use quorumlog_drills::workload::{self, Drainer, Producers, create_topic};
+use quorumlog_protocol::codes::request as code;
 use tokio::time::sleep;
 
 use super::plan::Node;

@@ -222,8 +222,9 @@ fn escaped(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_config::Config;
+
     use super::*;
-    use quorumlog::config::Config;
 
     fn ports(nodes: &[Node]) -> Vec<(u16, u16, u16)> {
         nodes

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use quorumlog_config::BrokerRole;
+
 use super::error::FolderError;
 use super::folder::Folder;
 use super::nodes::{self, Group, Node};
-use quorumlog::config::BrokerRole;
 
 /// Renders and checks the nodes of all groups. Blocks on DNS.
 pub(super) fn checked_groups(folder: &Folder) -> Result<Vec<Group>, FolderError> {

@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorumlog_broker::tls::generate_secret;
+use quorumlog_config::live::Values;
+use quorumlog_config::without_key;
+
 use super::checks::checked_groups;
 use super::description::{self, DERIVED_KEYS, Description, host_of};
 use super::draft::{self, Draft, properties};
@@ -10,9 +14,6 @@ use super::error::FolderError;
 use super::files::{self, BROKER_CONF, KEEPALIVED_CONF};
 use super::folder::{FORMER_HOSTS, Folder, HOSTS, PROMETHEUS_PASSWORD, read};
 use crate::secure::{Content, Entries, SecureError};
-use quorumlog::config::live::Values;
-use quorumlog::config::without_key;
-use quorumlog::tls::generate_secret;
 
 /// The start of a file that was not derived from a file of RocketMQ.
 const OWN_FILE: &str = "# Written by `quorumlog init`";

@@ -5,12 +5,12 @@ use std::num::NonZeroU32;
 use std::ops::Not;
 use std::path::PathBuf;
 
+use quorumlog_broker::tls::issuer::parse_host;
+use quorumlog_config::live::Values;
+use quorumlog_config::{KeyError, check_public_key, node_id};
 use serde::{Deserialize, Serialize};
 
 use super::error::FolderError;
-use quorumlog::config::live::Values;
-use quorumlog::config::{KeyError, check_public_key, node_id};
-use quorumlog::tls::issuer::parse_host;
 
 pub(super) const FILE: &str = "cluster.yaml";
 const HEADER: &str = "\

@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-use super::description::{self, GroupDescription, NodeDescription};
-use super::error::FolderError;
-use quorumlog::config::live::Values;
-use quorumlog::config::{
+use quorumlog_config::live::Values;
+use quorumlog_config::{
     AddressClaim, Config, LocalMachine, Variables, raw_properties, without_key,
 };
+
+use super::description::{self, GroupDescription, NodeDescription};
+use super::error::FolderError;
 
 pub(super) const SECURITY_DIR: &str = "/etc/quorumlog/security";
 

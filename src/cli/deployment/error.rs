@@ -2,9 +2,10 @@
 
 use std::io;
 
+use quorumlog_broker::tls::TlsError;
+use quorumlog_config::{ConfigErrors, KeyError};
+
 use crate::secure::SecureError;
-use quorumlog::config::{ConfigErrors, KeyError};
-use quorumlog::tls::TlsError;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FolderError {

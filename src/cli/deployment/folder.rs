@@ -4,13 +4,14 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use quorumlog_broker::tls::Acceptor;
+use quorumlog_broker::tls::issuer::certificate_hosts;
+use quorumlog_config::{IdentityFiles, KeyError, SecurityConfig, check_public_key};
+
 use super::description::{self, Description};
 use super::draft::{Draft, properties};
 use super::error::FolderError;
 use crate::secure::{self, CA_CERTIFICATE, CA_KEY, CLIENT, Content, Entries, SecureError};
-use quorumlog::config::{IdentityFiles, KeyError, SecurityConfig, check_public_key};
-use quorumlog::tls::Acceptor;
-use quorumlog::tls::issuer::certificate_hosts;
 
 /// The keys of all nodes whose values are secret.
 pub(super) const SECRET_KEYS: &str = "secrets.conf";

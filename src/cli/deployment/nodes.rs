@@ -3,12 +3,13 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use quorumlog_config::{BrokerRole, Config, security_dir};
+
 use super::description::{GroupDescription, bracketed};
 use super::draft::{Draft, SECURITY_DIR, properties};
 use super::error::FolderError;
 use super::folder::{Folder, SECRET_KEYS};
 use super::template::fill;
-use quorumlog::config::{BrokerRole, Config, security_dir};
 
 pub(super) const TEMPLATE: &str = include_str!("templates/broker.conf");
 const DATA_DIR: &str = "/var/lib/quorumlog/store";

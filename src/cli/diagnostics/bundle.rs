@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, UNIX_EPOCH};
 
+use quorumlog_config::{Variables, without_secrets};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
@@ -16,7 +17,6 @@ use super::doctor::{Examined, examine};
 use crate::client::Identity;
 use crate::logging;
 use crate::{CliError, CliResult, runtime};
-use quorumlog::config::{Variables, without_secrets};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct BundleArgs {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use quorumlog_broker::tls::Acceptor;
+use quorumlog_config::{BrokerRole, Config, Copies, Inspection, Variables};
 use quorumlog_raft::log::identity_of;
 use serde::Serialize;
 use serde_json::json;
@@ -12,8 +14,6 @@ use super::routes::RouteCost;
 use crate::admin::broker_group::settings::SettingsCommand;
 use crate::args::Format;
 use crate::{CliError, CliResult};
-use quorumlog::config::{BrokerRole, Config, Copies, Inspection, Variables};
-use quorumlog::tls::Acceptor;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ConfigCommand {

@@ -14,6 +14,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use quorumlog_api::reasons;
+use quorumlog_broker::client::Connector;
+use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_broker::handlers::status::settings::Comparison;
+use quorumlog_config::{BrokerRole, Config, Inspection};
 use quorumlog_raft::log::identity_of;
 
 use self::disk::unfinished_recovery;
@@ -25,11 +30,6 @@ use super::routes::RouteCost;
 use crate::args::Format;
 use crate::client::{Identity, group_report};
 use crate::serve;
-use quorumlog::api::reasons;
-use quorumlog::broker::status::health::{GroupReport, State};
-use quorumlog::broker::status::settings::Comparison;
-use quorumlog::client::Connector;
-use quorumlog::config::{BrokerRole, Config, Inspection};
 
 #[derive(clap::Args, Debug)]
 #[command(

@@ -1,6 +1,6 @@
 //! Explains what the failure of a node costs clients, for each kind of route.
 
-use quorumlog::config::Config;
+use quorumlog_config::Config;
 
 /// The kind of a group's routes, and the effect of failures on remoting clients.
 pub(super) struct RouteCost {

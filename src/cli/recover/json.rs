@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorumlog_broker::node::recover::Summary;
 use quorumlog_raft::offline::TailChanges;
+use quorumlog_store::QueueEnd;
+use quorumlog_store::salvage::Report;
 use serde::Serialize;
-
-use quorumlog::node::recover::Summary;
-use quorumlog::store::QueueEnd;
-use quorumlog::store::salvage::Report;
 
 #[derive(Serialize)]
 pub(super) struct BackupOutput {

@@ -12,12 +12,12 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use quorumlog_broker::tls::issuer::{Authority, certificate_hosts, parse_host};
+use quorumlog_broker::tls::{TlsError, certificate_expiry, generate_secret};
+use quorumlog_config::{IdentityFiles, security_dir};
 use serde_json::json;
 
 use super::CliError;
-use quorumlog::config::{IdentityFiles, security_dir};
-use quorumlog::tls::issuer::{Authority, certificate_hosts, parse_host};
-use quorumlog::tls::{TlsError, certificate_expiry, generate_secret};
 
 pub(super) const NODE: &str = "node";
 pub(super) const CA_CERTIFICATE: &str = "ca.pem";

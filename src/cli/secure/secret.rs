@@ -9,10 +9,10 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use quorumlog_broker::tls::generate_secret;
 use tempfile::NamedTempFile;
 
 use crate::{CliError, CliResult};
-use quorumlog::tls::generate_secret;
 
 /// The comments that record the last step in the file.
 const STEP_1: &str = "# rotation step 1 of 3: the new secret is accepted";

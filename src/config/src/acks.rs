@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use quorumlog_api::REPLY_WITHIN;
 use quorumlog_raft::env::DEAD_AFTER;
 
 use super::read::{ConfigError, Source};
-use crate::api::REPLY_WITHIN;
 
 /// The lower bound of `haMaxGapNotInSync`, in bytes. A healthy replica can lag this far while a
 /// large message and the entries after it are in flight.
@@ -39,7 +39,7 @@ pub struct AckPolicy {
 
 impl AckPolicy {
     /// Returns the lowest number of in-sync replicas with which the policy returns `SEND_OK`.
-    pub(crate) fn copies_min(&self) -> usize {
+    pub fn copies_min(&self) -> usize {
         match self.copies {
             _ if !self.is_enabled => 1,
             Copies::Exactly(copies) => copies.max(self.in_sync_min),

@@ -126,7 +126,7 @@ impl Config {
 mod tests {
     use super::*;
 
-    const VOTER: &str = include_str!("../../conf/broker-n0.conf");
+    const VOTER: &str = include_str!("../../../conf/broker-n0.conf");
 
     fn differing_keys(one: &str, other: &str) -> String {
         let [mut one, other] =
@@ -144,10 +144,10 @@ mod tests {
 
     #[test]
     fn the_example_files_agree() {
-        let slave = include_str!("../../conf/slave.conf");
+        let slave = include_str!("../../../conf/slave.conf");
         for (one, other) in [
-            (VOTER, include_str!("../../conf/broker-n1.conf")),
-            (slave, include_str!("../../conf/master.conf")),
+            (VOTER, include_str!("../../../conf/broker-n1.conf")),
+            (slave, include_str!("../../../conf/master.conf")),
         ] {
             assert_eq!(differing_keys(one, other), "");
         }
@@ -155,8 +155,8 @@ mod tests {
 
     #[test]
     fn a_slave_needs_the_acknowledgement_keys_of_its_master() {
-        let master = include_str!("../../conf/master-quorum.conf");
-        let slave = include_str!("../../conf/slave.conf");
+        let master = include_str!("../../../conf/master-quorum.conf");
+        let slave = include_str!("../../../conf/slave.conf");
         assert_eq!(
             differing_keys(master, slave),
             "inSyncReplicas totalReplicas"

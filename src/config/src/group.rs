@@ -11,7 +11,7 @@ use super::properties::Property;
 use super::read::{ConfigError, Source};
 
 /// The key that lists the preferred leaders.
-pub(crate) const PREFERRED_LEADER: &str = "preferredLeaderId";
+pub const PREFERRED_LEADER: &str = "preferredLeaderId";
 /// The maximum number of voters in a group.
 pub(super) const MEMBERS_MAX: usize = 9;
 const PEERS_FORM: &str =
@@ -38,7 +38,7 @@ pub struct MembershipConfig {
 
 impl MembershipConfig {
     /// Returns a membership that contains only the given node. Node 1 is named `n0`.
-    pub(crate) fn single_node(name: &str, node: u64, address: String) -> MembershipConfig {
+    pub fn single_node(name: &str, node: u64, address: String) -> MembershipConfig {
         MembershipConfig {
             name: name.to_string(),
             node,

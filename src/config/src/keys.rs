@@ -329,7 +329,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The number of checks after which a transaction is abandoned."),
         key("traceTopicEnable", DataNodes, Flag, Fixed("false"),
             "Creates the message trace topic at startup."),
-        key("msgTraceTopicName", DataNodes, NAME, Fixed(crate::protocol::names::TRACE_TOPIC),
+        key("msgTraceTopicName", DataNodes, NAME, Fixed(quorumlog_protocol::names::TRACE_TOPIC),
             "The name of the message trace topic."),
     ]),
     ("Consumers", &[

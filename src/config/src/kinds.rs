@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use quorumlog_protocol::pop::{Mode, RequestMode};
+
 use super::read::{ConfigError, Source};
-use crate::protocol::pop::{Mode, RequestMode};
 
 /// The settings for transactional messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

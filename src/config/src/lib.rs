@@ -4,6 +4,9 @@
 //! in a file is used, causes a warning with the reason, or causes a [`ConfigError`]. Defaults and
 //! ranges come from the table in `keys`, which also generates `docs/reference/configuration.md`.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod acks;
 mod agreement;
 mod checks;
@@ -33,7 +36,7 @@ pub use controller::{
     AddressClaim, CONTROLLERS_FILE, Inspection, LocalMachine, assign_voters,
     voters as controller_voters,
 };
-pub(crate) use group::PREFERRED_LEADER;
+pub use group::PREFERRED_LEADER;
 pub use group::{AddressError, MainSite, MembershipConfig, check_address, node_id};
 pub use keys::{KeyError, check_public_key};
 pub use kinds::{TimerConfig, TransactionConfig};

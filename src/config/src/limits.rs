@@ -1,7 +1,8 @@
 //! The limits on clients, and the machine that their defaults follow.
 
+use quorumlog_api::limits::{LimitValues, Resource, default_limit};
+
 use super::read::{ConfigError, Source};
-use crate::limits::{LimitValues, Resource, default_limit};
 
 /// The memory of a machine that was not measured, such as a simulated one.
 const ASSUMED_MEMORY_BYTES: u64 = 1 << 30;

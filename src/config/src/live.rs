@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
+use quorumlog_protocol::names::TRACE_TOPIC;
+
 use super::node::Config;
 use super::pair::BrokerRole;
 use super::read::ConfigError;
 use super::{keys, properties};
-use crate::protocol::names::TRACE_TOPIC;
 
 const VALUE_BYTES_MAX: usize = 128;
 
@@ -46,7 +47,7 @@ pub enum ChangeError {
 ///
 /// Returns a message for the operator if any key cannot be changed at run time, or if any value is
 /// invalid.
-pub(crate) fn read_changes(text: &str) -> Result<Values, ChangeError> {
+pub fn read_changes(text: &str) -> Result<Values, ChangeError> {
     let asked = properties::parse(text).map_err(ChangeError::Escape)?;
     let changes: Values = asked
         .into_iter()
@@ -128,7 +129,7 @@ fn delay_level(delay: &Duration) -> String {
 }
 
 /// Builds [`Values`] from pairs of a key and a displayable value.
-pub(crate) fn values(rows: &[(&str, &dyn Display)]) -> Values {
+pub fn values(rows: &[(&str, &dyn Display)]) -> Values {
     rows.iter()
         .map(|(key, value)| (key.to_string(), value.to_string()))
         .collect()
@@ -140,7 +141,7 @@ impl Config {
     /// # Errors
     ///
     /// Returns a message for the operator if a value is invalid.
-    pub(crate) fn changed(&self, changes: &Values) -> Result<Config, ChangeError> {
+    pub fn changed(&self, changes: &Values) -> Result<Config, ChangeError> {
         let mut values = self.values_of_requests();
         values.extend(self.values_of_retention());
         values.extend(changes.clone());
@@ -164,7 +165,7 @@ impl Config {
 
     /// Like [`Config::changed`], but skips each invalid value, which a later release may have
     /// stored. An invalid retention value suspends deletion, because the file may retain less.
-    pub(crate) fn changed_where_valid(&self, changes: &Values) -> Config {
+    pub fn changed_where_valid(&self, changes: &Values) -> Config {
         let (mut config, mut keeps_all) = (self.clone(), false);
         for (key, value) in changes {
             match config.changed(&Values::from([(key.clone(), value.clone())])) {
@@ -182,7 +183,7 @@ impl Config {
 
     /// Returns the effective values, including defaults. They contain no secrets, so any client may
     /// read them.
-    pub(crate) fn values(&self) -> Values {
+    pub fn values(&self) -> Values {
         let settings = self.durability_settings.iter();
         let written = settings.filter(|(_, value)| value != "-").cloned();
         let all = written
@@ -351,7 +352,7 @@ impl Config {
 
     /// Returns the `brokerRole` that RocketMQ would report for this node, given whether it
     /// currently leads.
-    pub(crate) fn role(&self, leads: bool) -> &'static str {
+    pub fn role(&self, leads: bool) -> &'static str {
         match leads {
             true if self.role == Some(BrokerRole::Master) && !self.acks.is_enabled => {
                 "ASYNC_MASTER"

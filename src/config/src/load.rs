@@ -15,7 +15,7 @@ use super::replication::Replication;
 use super::{durability_settings, group, keys, kinds, operations, retention};
 
 /// The upper bound of `maxMessageSize` in bytes: the largest body that fits into a frame.
-const MESSAGE_BYTES_MAX: u64 = crate::protocol::message::BODY_BYTES_MAX as u64;
+const MESSAGE_BYTES_MAX: u64 = quorumlog_protocol::message::BODY_BYTES_MAX as u64;
 /// The longest allowed delay of a delay level, in seconds.
 const DELAY_SECONDS_MAX: u64 = 1_000 * 86_400;
 

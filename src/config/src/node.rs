@@ -4,6 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorumlog_api::{Reason, reasons};
+use quorumlog_protocol::pop::RequestMode;
+
 use super::acks::{AckPolicy, Copies};
 use super::group::{MainSite, MembershipConfig};
 use super::kinds::{TimerConfig, TransactionConfig};
@@ -14,8 +17,6 @@ use super::network::{Access, AddressCheck};
 use super::operations::{LoggingConfig, WebConfig};
 use super::pair::{self, BrokerRole};
 use super::retention::RetentionConfig;
-use crate::api::{Reason, reasons};
-use crate::protocol::pop::RequestMode;
 
 /// The validated configuration of one node.
 #[derive(Clone, Debug, PartialEq)]
@@ -214,7 +215,7 @@ impl Config {
     }
 
     /// Like [`Config::mode`], with the code that the web page translates.
-    pub(crate) fn coded_mode(&self, leads: bool) -> Reason {
+    pub fn coded_mode(&self, leads: bool) -> Reason {
         match (self.role, self.acks.copies) {
             _ if self.controllers.is_some() => reasons::mode_controller(),
             _ if self.is_remote() => reasons::mode_dledger(),

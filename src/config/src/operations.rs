@@ -162,7 +162,7 @@ fn may_be_shown(property: &Property) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     fn parse(line: &str) -> Result<Config, String> {
         Config::parse(&format!("brokerIP1=10.0.0.1\n{line}"), "f")
@@ -206,11 +206,7 @@ mod tests {
 
     #[test]
     fn an_exposed_name_server_warns() {
-        let warnings = |text| {
-            crate::config::NameServerConfig::parse(text, "f")
-                .unwrap()
-                .warnings
-        };
+        let warnings = |text| crate::NameServerConfig::parse(text, "f").unwrap().warnings;
         assert!(warnings("").concat().contains("can list topics"));
         assert_eq!(warnings("bindAddress=127.0.0.1"), [""; 0]);
     }

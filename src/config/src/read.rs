@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorumlog_protocol::names::FRONT;
+
 use super::keys::{self, DefaultValue, Key, Kind, is_public};
 use super::properties::variables::Variables;
 use super::properties::{self, Property};
-use crate::protocol::names::FRONT;
 
 /// An error in a configuration file. It displays as `file:line: problem. fix`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

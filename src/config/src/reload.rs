@@ -72,7 +72,7 @@ impl Config {
 mod tests {
     use super::*;
 
-    const VOTER: &str = include_str!("../../conf/broker-n0.conf");
+    const VOTER: &str = include_str!("../../../conf/broker-n0.conf");
 
     fn with(lines: &str) -> Config {
         Config::parse(&format!("{VOTER}\n{lines}"), "f").unwrap()

@@ -13,18 +13,18 @@ mod read;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_broker::client::{Connector, Request};
+use quorumlog_protocol::access::wire::{self, AclInfo, UserInfo};
+use quorumlog_protocol::access::{Credentials, User, password};
+use quorumlog_protocol::body;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::remarks::RemarkCause;
 use serde::Serialize;
 
 use self::decide::{Account, ClusterNames, Listed, Obstacle};
 use super::broker::Broker;
 use super::context::Context;
 use super::error::MoveError;
-use crate::access::wire::{self, AclInfo, UserInfo};
-use crate::access::{Credentials, User, password};
-use crate::client::{Connector, Request};
-use crate::protocol::body;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::remarks::RemarkCause;
 
 /// The operator's choices about accounts.
 #[derive(Default)]

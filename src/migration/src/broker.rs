@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use quorumlog_broker::client::{
+    BrokerGroup, ClientError, Connection, Connector, Request, Response, decode_json,
+};
+use quorumlog_broker::import::tables::{GroupTable, OffsetTable, RequestModeTable, TopicTable};
+use quorumlog_broker::import::{BrokerConf, is_built_in, is_internal};
+use quorumlog_config::raw_properties;
+use quorumlog_protocol::body::offsets::read_rows;
+use quorumlog_protocol::body::stats::Progress;
+use quorumlog_protocol::body::{MessageQueue, TopicSettings};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::PERM_WRITE;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
 use super::error::MoveError;
-use crate::client::{
-    BrokerGroup, ClientError, Connection, Connector, Request, Response, decode_json,
-};
-use crate::config::raw_properties;
-use crate::import::tables::{GroupTable, OffsetTable, RequestModeTable, TopicTable};
-use crate::import::{BrokerConf, is_built_in, is_internal};
-use crate::protocol::body::offsets::read_rows;
-use crate::protocol::body::stats::Progress;
-use crate::protocol::body::{MessageQueue, TopicSettings};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::names;
-use crate::protocol::permission::PERM_WRITE;
 
 /// quorumlog does not serve this request.
 const GET_ALL_CONSUMER_OFFSET: i32 = 43;

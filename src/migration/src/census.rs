@@ -5,6 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_broker::client::{Pull, Request};
+use quorumlog_broker::import::tables::Tables;
+use quorumlog_protocol::body::stats::QueueEnds;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::names::{self, TOOLS_GROUP};
+use quorumlog_protocol::permission::PERM_READ;
+
 use super::backlog::Backlog;
 use super::broker::Broker;
 use super::consumers::{Ask, Consumers};
@@ -14,12 +21,6 @@ use super::evidence::{
     Consumption, Filter, NOT_CONNECTED, Presence, Queues, Reader, UNREPORTED, next_offset,
 };
 use super::pending::queue_counts;
-use crate::client::{Pull, Request};
-use crate::import::tables::Tables;
-use crate::protocol::body::stats::QueueEnds;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::names::{self, TOOLS_GROUP};
-use crate::protocol::permission::PERM_READ;
 
 /// RocketMQ 5 stores how far a broadcasting group has pulled, under the group's name and this
 /// suffix (`BroadcastOffsetManager`). That is the only trace of a stopped group.

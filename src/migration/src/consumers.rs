@@ -6,15 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::body::offsets::read_rows;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::names::is_retry_topic;
 use serde::Deserialize;
 
 use super::broker::Broker;
 use super::error::MoveError;
 use super::evidence::{Filter, Members, Report};
-use crate::client::Request;
-use crate::protocol::body::offsets::read_rows;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::names::is_retry_topic;
 
 /// RocketMQ's `ConsumerConnection`.
 #[derive(Default, Deserialize)]

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
+use quorumlog_broker::client::{
+    BrokerGroup, ClientError, Connector, TopicRoute, groups_of, merge_groups, split_addresses,
+};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -14,9 +17,6 @@ use super::consumers::Consumers;
 use super::error::MoveError;
 use super::name_servers::NameServer;
 use super::pin::QueueList;
-use crate::client::{
-    BrokerGroup, ClientError, Connector, TopicRoute, groups_of, merge_groups, split_addresses,
-};
 
 /// The time in which a name server must list its groups, once another name server has done so.
 const GRACE: Duration = Duration::from_secs(2);

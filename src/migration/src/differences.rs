@@ -4,13 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use quorumlog_broker::import::tables::{GroupTable, TopicTable};
+use quorumlog_protocol::attributes::{MESSAGE_TYPE, PRIORITY_FACTOR, percentage};
+use quorumlog_protocol::body::TopicSettings;
+use quorumlog_protocol::names;
 use serde::Serialize;
 use serde_json::{Value, json};
-
-use crate::import::tables::{GroupTable, TopicTable};
-use crate::protocol::attributes::{MESSAGE_TYPE, PRIORITY_FACTOR, percentage};
-use crate::protocol::body::TopicSettings;
-use crate::protocol::names;
 
 pub(super) const TOPIC: &str = "topic";
 pub(super) const GROUP: &str = "consumer group";
@@ -173,8 +172,9 @@ impl<'a> Comparison<'a> {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_protocol::body::groups::GroupSettings;
+
     use super::*;
-    use crate::protocol::body::groups::GroupSettings;
 
     #[test]
     fn a_copy_keeps_every_setting_of_a_consumer_group() {

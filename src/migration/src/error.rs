@@ -1,8 +1,9 @@
 //! The reasons why a procedure stops.
 
+use quorumlog_broker::client::{ClientError, LostGroup};
+use quorumlog_broker::import::ImportError;
+
 use super::handover::HandoverError;
-use crate::client::{ClientError, LostGroup};
-use crate::import::ImportError;
 
 /// A failure or a refusal. The message states the cause, and then the action for the operator.
 #[derive(Debug, thiserror::Error)]

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use quorumlog_protocol::names;
 use serde::Deserialize;
 
 use super::backlog::Backlog;
-use crate::protocol::names;
 
 /// The offsets of the stored messages, by queue id.
 pub(super) type Queues = BTreeMap<i32, Range<i64>>;

@@ -1,5 +1,8 @@
 //! Adds a broker group to the topics of a cluster, drains a group, and resumes it.
 
+use quorumlog_protocol::body::TopicSettings;
+use quorumlog_protocol::permission::{PERM_READ, PERM_READ_WRITE};
+
 use super::accounts::AccountOptions;
 use super::broker::takes_sends;
 use super::context::Context;
@@ -8,8 +11,6 @@ use super::error::MoveError;
 use super::keys::{self, Standstill};
 use super::pin::QueueList;
 use super::spread::{Preview, Spread};
-use crate::protocol::body::TopicSettings;
-use crate::protocol::permission::{PERM_READ, PERM_READ_WRITE};
 
 /// The extension of topics to one more broker group.
 #[derive(Default)]

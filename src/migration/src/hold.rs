@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::body;
+use quorumlog_protocol::codes::request as code;
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
 use super::error::MoveError;
 use super::name_servers::NameServer;
-use crate::client::Request;
-use crate::protocol::body;
-use crate::protocol::codes::request as code;
 
 /// The `brokerId` of the placeholder. Clients and name servers prefer every lower id.
 pub const PLACEHOLDER_ID: i64 = 999_999;

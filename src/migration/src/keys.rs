@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorumlog_protocol::body::{MessageQueue, TopicSettings};
 use tokio::time::{Instant, sleep};
 
 use super::backlog::{Backlog, groups_of};
@@ -15,7 +16,6 @@ use super::context::{Context, Event, hosts};
 use super::differences::is_ordered;
 use super::error::MoveError;
 use super::pin::QueueList;
-use crate::protocol::body::{MessageQueue, TopicSettings};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time in which the sends in flight are stored. Clients wait 3 s by default.

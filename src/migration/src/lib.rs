@@ -13,6 +13,9 @@
 //! cutover, evidence, pending, handover, pin, differences    the decisions, without I/O
 //! ```
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod accounts;
 mod backlog;
 mod broker;

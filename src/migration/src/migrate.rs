@@ -10,6 +10,10 @@
 use std::slice;
 use std::time::Duration;
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::permission::{PERM_READ, PERM_READ_WRITE};
+
 use super::accounts::{AccountOptions, Accounts};
 use super::broker::Broker;
 use super::consumers::{Ask, Connections};
@@ -23,9 +27,6 @@ use super::ordered::OrderedMove;
 use super::pin::QueueList;
 use super::spread::{Preview, Spread};
 use super::watch::{DrainReport, Watch};
-use crate::client::Request;
-use crate::protocol::codes::request as code;
-use crate::protocol::permission::{PERM_READ, PERM_READ_WRITE};
 
 /// The move of one RocketMQ group.
 pub struct Migration<'a> {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_broker::client::{Connection, Connector, Request, Response, TopicRoute};
+use quorumlog_protocol::codes::{request as code, response};
+
 use super::broker::conf_of;
 use super::error::MoveError;
-use crate::client::{Connection, Connector, Request, Response, TopicRoute};
-use crate::protocol::codes::{request as code, response};
 
 /// quorumlog does not serve this request.
 const UPDATE_NAMESRV_CONFIG: i32 = 318;

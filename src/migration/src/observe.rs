@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_broker::client::Pull;
+use quorumlog_broker::import::tables::Tables;
+use quorumlog_broker::import::{is_checkpoint, is_internal};
+use quorumlog_protocol::names::{TIMER_TOPIC, TOOLS_GROUP};
+
 use super::backlog::{Backlog, Decisions};
 use super::broker::Broker;
 use super::error::MoveError;
 use super::pending::{self, Observation, Unrevived, queue_counts};
 use super::timers::TimerScan;
-use crate::client::Pull;
-use crate::import::tables::Tables;
-use crate::import::{is_checkpoint, is_internal};
-use crate::protocol::names::{TIMER_TOPIC, TOOLS_GROUP};
 
 /// quorumlog does not serve this request.
 const GET_ALL_DELAY_OFFSET: i32 = 45;

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumlog_broker::client::split_addresses;
+use quorumlog_protocol::codes::request as code;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
@@ -19,8 +21,6 @@ use super::handover::{
 use super::keys::QUIET_TIME;
 use super::pin::Pin;
 use super::survey::Survey;
-use crate::client::split_addresses;
-use crate::protocol::codes::request as code;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which failed requests are retried. RocketMQ's name server lists an unresponsive

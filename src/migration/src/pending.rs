@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorumlog_broker::import::tables::{REVIVE_GROUP, TRANSACTION_GROUP, Tables, is_revive_topic};
+use quorumlog_broker::import::{BY_KEY, BrokerConf};
+use quorumlog_protocol::names::{self, SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+
 use super::backlog::{Backlog, Decisions};
-use crate::import::tables::{REVIVE_GROUP, TRANSACTION_GROUP, Tables, is_revive_topic};
-use crate::import::{BY_KEY, BrokerConf};
-use crate::protocol::names::{self, SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 
 const DELAYED: &str = "delayed messages and retries";
 

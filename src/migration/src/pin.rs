@@ -12,8 +12,8 @@
 
 use std::fmt;
 
-use crate::client::TopicRoute;
-use crate::protocol::permission::PERM_WRITE;
+use quorumlog_broker::client::TopicRoute;
+use quorumlog_protocol::permission::PERM_WRITE;
 
 /// Broker groups with their numbers of write queues, such as `broker-a:4;broker-b:4`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_broker::client::Request;
+use quorumlog_broker::import::tables::{RequestModeRow, Tables};
+use quorumlog_broker::import::{Catalog, DroppedAttributes, Findings, is_built_in};
+use quorumlog_protocol::body::TopicSettings;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::names;
 use serde_json::{Value, json};
 
 use super::broker::{Broker, takes_sends};
 use super::census::Census;
 use super::differences::{self, Comparison, GROUP, Profile, TOPIC};
 use super::error::MoveError;
-use crate::client::Request;
-use crate::import::tables::{RequestModeRow, Tables};
-use crate::import::{Catalog, DroppedAttributes, Findings, is_built_in};
-use crate::protocol::body::TopicSettings;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::names;
 
 /// The metadata that the target needs. The first source that has a name supplies its settings.
 #[derive(Default)]

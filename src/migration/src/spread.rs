@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumlog_protocol::body::TopicSettings;
 use tokio::time::{Instant, sleep};
 
 use super::accounts::{AccountOptions, Accounts};
@@ -24,7 +25,6 @@ use super::error::MoveError;
 use super::evidence::Presence;
 use super::keys::{self, Standstill};
 use super::plan::{Plan, start_at_zero};
-use crate::protocol::body::TopicSettings;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A topic that appears during the wait for the consumers needs another wait. Clients may create

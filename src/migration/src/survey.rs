@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_broker::client::split_addresses;
+use quorumlog_protocol::body::TopicSettings;
+use quorumlog_protocol::permission::{PERM_READ, PERM_READ_WRITE};
+
 use super::broker::Broker;
 use super::context::{Context, hosts};
 use super::error::MoveError;
 use super::handover::{Handover, ReplicaFence};
 use super::name_servers::NameServer;
 use super::pin::{Listing, Pin, QueueList};
-use crate::client::split_addresses;
-use crate::protocol::body::TopicSettings;
-use crate::protocol::permission::{PERM_READ, PERM_READ_WRITE};
 
 /// A replica of the old group, with its topics at the time of the connection.
 struct OldReplica {

@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use quorumlog_broker::client::{Pull, Request};
+use quorumlog_protocol::message::{Record, property};
+use quorumlog_protocol::names::{TIMER_TOPIC, TOOLS_GROUP};
+
 use super::broker::Broker;
 use super::error::MoveError;
-use crate::client::{Pull, Request};
-use crate::protocol::message::{Record, property};
-use crate::protocol::names::{TIMER_TOPIC, TOOLS_GROUP};
 
 /// quorumlog does not serve this request. Its body starts with the time of the next slot to read.
 const GET_TIMER_CHECK_POINT: i32 = 60;

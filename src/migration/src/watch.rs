@@ -8,6 +8,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorumlog_broker::client::TopicRoute;
+use quorumlog_broker::import::is_internal;
+use quorumlog_broker::import::tables::TopicTable;
+use quorumlog_protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, is_system_topic};
 use tokio::time::{Instant, sleep};
 
 use super::backlog::Backlog;
@@ -21,10 +25,6 @@ use super::observe;
 use super::ordered::OrderedMove;
 use super::pin::QueueList;
 use super::timers::TimerScan;
-use crate::client::TopicRoute;
-use crate::import::is_internal;
-use crate::import::tables::TopicTable;
-use crate::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, is_system_topic};
 
 /// The longest pause between two observations.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@
 
 pub mod connections;
 pub mod dead_letters;
-pub(crate) mod deletions;
+pub mod deletions;
 pub mod groups;
 mod lenient;
 pub mod offsets;
@@ -60,7 +60,7 @@ pub enum ConsumeType {
     Pop,
 }
 
-quorumlog_raft::tagged!(ConsumeType { 0 => Actively, 1 => Passively, 2 => Pop });
+quorumlog_tagged::tagged!(ConsumeType { 0 => Actively, 1 => Passively, 2 => Pop });
 
 /// The way in which a consumer group distributes messages.
 ///

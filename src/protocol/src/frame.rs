@@ -173,7 +173,7 @@ impl Frame {
     /// # Panics
     ///
     /// Panics if the fields exceed the limit of a header. Callers must bound a client's values.
-    pub(crate) fn request(code: i32, fields: &SentExt) -> Frame {
+    pub fn request(code: i32, fields: &SentExt) -> Frame {
         let mut bytes = BytesMut::new();
         encode_request(code, 0, 0, fields, &[], &mut bytes);
         Frame::decode_whole(bytes.freeze()).expect("an encoded request can be decoded")
@@ -181,7 +181,7 @@ impl Frame {
 
     /// Copies a small frame into a buffer of its own, so that it does not keep the whole receive
     /// buffer allocated.
-    pub(crate) fn detach(&mut self) {
+    pub fn detach(&mut self) {
         if self.raw.len() <= Frame::DETACHED_BYTES_MAX
             && let Ok(copy) = Frame::decode_whole(Bytes::copy_from_slice(&self.raw))
         {
@@ -402,7 +402,7 @@ fn cut(text: &str, bytes_max: usize) -> &str {
 }
 
 /// Truncates a text to the longest remark that a reply carries.
-pub(crate) fn truncate_remark(mut remark: String) -> String {
+pub fn truncate_remark(mut remark: String) -> String {
     remark.truncate(remark.floor_char_boundary(REMARK_BYTES_MAX));
     remark
 }

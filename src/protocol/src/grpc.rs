@@ -6,7 +6,7 @@
 
 mod definition;
 mod service;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(feature = "testing")]
 pub mod test_client;
 
 pub use self::definition::*;

@@ -9,7 +9,7 @@ mod sent;
 
 use bytes::Bytes;
 
-pub(crate) use ext::FieldValue;
+pub use ext::FieldValue;
 pub use ext::{Ext, FieldError};
 pub use sent::SentExt;
 

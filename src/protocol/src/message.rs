@@ -119,4 +119,4 @@ pub mod property {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

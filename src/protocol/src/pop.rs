@@ -10,13 +10,15 @@ use super::names::pop_retry_topic;
 /// The body of `BATCH_ACK_MESSAGE`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct BatchAcks {
+pub struct BatchAcks {
+    /// The acknowledgements, or `None` if the body has no list.
     pub acks: Option<Vec<BatchAck>>,
 }
 
 /// The acknowledged messages of one pop from one queue.
 #[derive(Debug, Deserialize)]
-pub(crate) struct BatchAck {
+pub struct BatchAck {
+    /// The consumer group.
     #[serde(rename = "c", alias = "consumerGroup")]
     pub group: String,
     #[serde(rename = "t", alias = "topic")]
@@ -24,8 +26,10 @@ pub(crate) struct BatchAck {
     /// `0` for messages of the topic, and another number for messages of its POP retry topic.
     #[serde(rename = "r", alias = "retry", default)]
     retry: String,
+    /// The id of the queue.
     #[serde(rename = "q", alias = "queueId")]
     pub queue: i32,
+    /// The time of the pop, in ms since the Unix epoch.
     #[serde(rename = "pt", alias = "popTime")]
     pub pop_ms: i64,
     #[serde(rename = "so", alias = "startOffset")]
@@ -84,10 +88,14 @@ pub struct RequestMode {
 /// The body of `SET_MESSAGE_REQUEST_MODE`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SetRequestMode {
+pub struct SetRequestMode {
+    /// The topic to which the mode applies.
     pub topic: String,
+    /// The consumer group to which the mode applies.
     pub consumer_group: String,
+    /// Whether the group pulls or pops.
     pub mode: Option<Mode>,
+    /// The number of other members whose queues each member also pops.
     pub pop_share_queue_num: Option<i32>,
 }
 
@@ -111,14 +119,18 @@ pub struct QueryAssignment {
 /// The response to `QUERY_ASSIGNMENT`. If the list is absent, the client keeps its current queues.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Assignments {
+pub struct Assignments {
+    /// The queues of the requesting member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_queue_assignments: Option<Vec<Assignment>>,
 }
 
+/// One queue that is assigned to a member.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Assignment {
+pub struct Assignment {
+    /// The queue. An id of -1 means all queues of the broker group.
     pub message_queue: MessageQueue,
+    /// Whether the member pulls or pops the queue.
     pub mode: Mode,
 }

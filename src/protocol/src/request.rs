@@ -7,13 +7,16 @@ use super::header::{Ext, FieldError};
 
 /// The fields of `QUERY_MESSAGE`.
 #[derive(Clone, Debug)]
-pub(crate) struct QueryMessage<'a> {
+pub struct QueryMessage<'a> {
     /// The topic to search. An empty name searches all topics, which is a quorumlog extension.
     pub topic: &'a str,
+    /// The key to search for.
     pub key: &'a str,
+    /// The maximum number of messages in the response.
     pub max_num: i32,
     /// The start of the store time range, in ms since the Unix epoch.
     pub begin_ms: i64,
+    /// The end of the store time range, in ms since the Unix epoch.
     pub end_ms: i64,
     /// Whether `key` is a `UNIQ_KEY`.
     pub unique: bool,
@@ -44,8 +47,10 @@ pub struct CreateTopic<'a> {
 
 /// The fields of `INVOKE_BROKER_TO_RESET_OFFSET`.
 #[derive(Clone, Debug)]
-pub(crate) struct ResetOffset<'a> {
+pub struct ResetOffset<'a> {
+    /// The consumer group.
     pub group: &'a str,
+    /// The topic whose offsets are reset.
     pub topic: &'a str,
     /// The store time to reset to, in ms since the Unix epoch. A negative value means the end of
     /// each queue.
@@ -54,10 +59,16 @@ pub(crate) struct ResetOffset<'a> {
     pub force: bool,
     /// Restricts the reset to one queue. `offset`, if present, then replaces `timestamp`.
     pub queue_id: Option<i32>,
+    /// The new offset of the queue `queue_id`.
     pub offset: Option<i64>,
 }
 
 impl<'a> QueryMessage<'a> {
+    /// Reads the fields from a request header.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a required field is missing, or if a field is malformed.
     pub fn read(ext: &'a Ext) -> Result<QueryMessage<'a>, FieldError> {
         let unique = ext.text("_UNIQUE_KEY_QUERY").unwrap_or_default();
         Ok(QueryMessage {
@@ -101,6 +112,11 @@ impl<'a> CreateTopic<'a> {
 }
 
 impl<'a> ResetOffset<'a> {
+    /// Reads the fields from a request header.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a required field is missing, or if a field is malformed.
     pub fn read(ext: &'a Ext) -> Result<ResetOffset<'a>, FieldError> {
         Ok(ResetOffset {
             group: ext.required("group")?,

@@ -4,7 +4,7 @@ use super::codes::response;
 use super::frame::Reply;
 
 /// Returns RocketMQ's "not supported" reply. For known admin requests, the remark adds the reason.
-pub(crate) fn reply(code: i32) -> Reply {
+pub fn reply(code: i32) -> Reply {
     let reason = reason(code)
         .map(|reason| format!(": {reason}"))
         .unwrap_or_default();

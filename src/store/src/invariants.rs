@@ -3,11 +3,11 @@
 //! Debug builds run the checks at a restore, at each checkpoint, and after every few entries.
 //! Release builds do not, because a panic in apply would stop every replica permanently.
 
+use quorumlog_protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC, dlq_topic};
 use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::persist::shared::Shared;
 use super::state::State;
-use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC, dlq_topic};
 
 impl Shared {
     /// Panics in a debug build if the state is inconsistent. The check examines at most `rows` rows

@@ -4,7 +4,7 @@
 //! Message bytes stay in the log, and the store keeps only their positions. The state depends only
 //! on the applied entries, so it is the same on every replica.
 //!
-//! Terms used in this module:
+//! Terms used in this crate:
 //!
 //! - A *position* is a byte offset in the log. A *queue offset* numbers the messages of a queue.
 //! - *Log time* measures durations. *Group wall time* is the time that clients see. See
@@ -15,6 +15,9 @@
 //!   a copy in a retry or dead-letter topic.
 //! - A record is *filled in* when its queue offset, position and store host have been set. These
 //!   fields are not final in the log, and every read sets them.
+
+#![warn(missing_docs, clippy::missing_errors_doc)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod arriving;
 mod clock;
@@ -38,6 +41,8 @@ use std::sync::Arc;
 
 #[cfg(test)]
 use bytes::Bytes;
+use quorumlog_protocol::access::Users;
+use quorumlog_protocol::filter::Filter;
 use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::{Level, LogReader};
 use tokio::sync::watch;
@@ -46,8 +51,6 @@ use self::persist::checkpointer::Checkpointer;
 use self::persist::log_bytes::LogBytes;
 use self::persist::route_cache::{CachedRoutes, RouteCache};
 use self::persist::shared::Shared;
-use crate::access::Users;
-use crate::protocol::filter::Filter;
 
 pub use self::format::command::{
     Command, CommandOutcome, NodeInfo, PlacementChange, SettingsSource, SubscriptionGroupConfig,
@@ -55,21 +58,21 @@ pub use self::format::command::{
 };
 pub use self::format::entry::{Deduplication, EntryBuilder, WriteOutcome, begin_epoch_payload};
 pub use self::format::pending::{PendingMessage, TimerKind};
-pub(crate) use self::format::unit::trim_position;
+pub use self::format::unit::trim_position;
 pub use self::format::write_id::{Deadline, ForwardedId, Numbered, OPEN_NUMBERS_MAX, WriteId};
 pub use self::index::key_item::KeyKind;
-pub(crate) use self::persist::files::read_file;
+pub use self::persist::files::read_file;
 pub use self::persist::files::replace_file;
-pub(crate) use self::read::Request as ReadRequest;
-pub(crate) use self::read::ages::SearchHint;
-pub(crate) use self::read::handle::{Attempt, Need, Wait};
+pub use self::read::Request as ReadRequest;
+pub use self::read::ages::SearchHint;
+pub use self::read::handle::{Attempt, Need, Wait};
 pub use self::read::handle::{ReadLimits, ReadOutcome, Store};
 pub use self::read::key_lookup::{KeyQuery, KeySearch};
 pub use self::read::pending::DueTimer;
 pub use self::read::pops::DueRetries;
 pub use self::read::progress::MessageProgress;
 pub use self::read::rebuild::QueueEnd;
-pub(crate) use self::read::rebuild::queue_ends;
+pub use self::read::rebuild::queue_ends;
 pub use self::read::run_builder::RunBuilder;
 pub use self::read::stats::QueueLag;
 pub use self::read::trim::PendingQueue;
@@ -236,13 +239,7 @@ impl Store {
     }
 
     /// Returns the client that holds a queue lock, and the log time of the last renewal.
-    #[cfg(test)]
-    pub(crate) fn lock_holder(
-        &self,
-        group: &str,
-        topic: &str,
-        queue: i32,
-    ) -> Option<(String, i64)> {
+    pub fn lock_holder(&self, group: &str, topic: &str, queue: i32) -> Option<(String, i64)> {
         let queue = format::command::QueueId {
             topic: topic.to_string(),
             queue,
@@ -344,7 +341,11 @@ impl Store {
     }
 
     /// Like [`Store::read`], but returns the need for the disk or for memory instead of meeting it.
-    pub(crate) fn read_queue(&self, request: &ReadRequest<'_>) -> Result<Attempt, StoreError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Store::read`] does.
+    pub fn read_queue(&self, request: &ReadRequest<'_>) -> Result<Attempt, StoreError> {
         self.shared.read_queue(request)
     }
 

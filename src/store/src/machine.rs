@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_api::limits::Pacer;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::timeline::Work;
 use quorumlog_raft::{AppliedMark, Committed, Position, StateMachine};
@@ -15,7 +16,6 @@ use super::persist::checkpointer::{Checkpointer, Job, Unwritten};
 use super::persist::shared::Shared;
 use super::state::State;
 use super::state::apply::{EntryContext, GrownQueue};
-use crate::limits::Pacer;
 
 /// A larger entry is applied outside the runtime, so that it does not delay heartbeats.
 const INLINE_BYTES_MAX: usize = 1024 * 1024;

@@ -3,9 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorumlog_config::Config;
 use quorumlog_raft::env::{Files, Space};
-
-use crate::config::Config;
 
 /// The bytes that a message needs beyond its record: its operation header and its index rows.
 pub const BYTES_PER_MESSAGE: u64 = 80;

@@ -117,7 +117,7 @@ class DefinitionsTest(unittest.TestCase):
     maxDiff = None
 
     def setUp(self):
-        self.source = read("protocol/grpc/definition.rs", "protocol/grpc/service.rs")
+        self.source = read("protocol/src/grpc/definition.rs", "protocol/src/grpc/service.rs")
 
     def test_messages_and_enums(self):
         self.assertEqual([], list(differences(self.source)))
@@ -144,7 +144,7 @@ class DefinitionsTest(unittest.TestCase):
 
     def test_methods(self):
         table = re.search(
-            r"unary! \{\n(.*?)\n +_ => Err", read("server/grpc/methods.rs"), re.DOTALL
+            r"unary! \{\n(.*?)\n +_ => Err", read("broker/src/server/grpc/methods.rs"), re.DOTALL
         )[1]
         # RocketMQ's proxy does not serve these methods either.
         omitted = {"PullMessage", "UpdateOffset", "GetOffset", "QueryOffset"}
@@ -152,7 +152,7 @@ class DefinitionsTest(unittest.TestCase):
         self.assertEqual(sorted(set(SERVICE.methods_by_name) - omitted), sorted(served))
         unary = []
         for name, module, handler in re.findall(r'"(\w+)", \w+ => (?:(\w+)::)?(\w+);', table):
-            source = read(f"server/grpc/{module or 'methods'}.rs")
+            source = read(f"broker/src/server/grpc/{module or 'methods'}.rs")
             response = re.search(rf"fn {handler}\([^{{]*-> Result<(?:grpc::)?(\w+)", source)[1]
             unary.append((name, response))
         expected = [
@@ -161,4 +161,4 @@ class DefinitionsTest(unittest.TestCase):
             if it.name not in omitted and not it.server_streaming
         ]
         self.assertEqual(sorted(expected), sorted(unary))
-        self.assertIn(f'"/{SERVICE.full_name}/"', read("protocol/grpc.rs"))
+        self.assertIn(f'"/{SERVICE.full_name}/"', read("protocol/src/grpc.rs"))

@@ -9,51 +9,25 @@ pub type Violations = BTreeSet<String>;
 
 /// Modules that must work for every transport.
 const DATA_PLANE: [&str; 7] = [
-    "broker::context",
-    "broker::clients",
-    "broker::pending",
-    "broker::retention",
-    "broker::produce",
-    "broker::pull",
-    "broker::pop",
+    "handlers::context",
+    "handlers::clients",
+    "handlers::pending",
+    "handlers::retention",
+    "handlers::produce",
+    "handlers::pull",
+    "handlers::pop",
 ];
 
 /// Modules that belong to the remoting transport.
-const REMOTING: [&str; 3] = ["protocol::frame", "protocol::header", "protocol::codes"];
+const REMOTING: [&str; 3] = [
+    "extern::quorumlog_protocol::frame",
+    "extern::quorumlog_protocol::header",
+    "extern::quorumlog_protocol::codes",
+];
 
 fn is_within(path: &[String], modules: &[&str]) -> bool {
     let path = format!("{}::", path.join("::"));
     (modules.iter()).any(|module| path.starts_with(&format!("{module}::")))
-}
-
-/// Each child of `parent` that is listed in `order` imports only children listed before it, and
-/// every folder in `parent` is listed.
-pub fn layer_order(sources: &Sources, parent: &[&str], order: &[&str]) -> Violations {
-    let depth = parent.len();
-    let in_parent = |module: &Segments| module.len() > depth && module[..depth] == *parent;
-    let rank = |module: &Segments| {
-        let name = in_parent(module).then(|| &module[depth])?;
-        order.iter().position(|layer| layer == name)
-    };
-    let mut found = Violations::new();
-    for module in &sources.modules {
-        let needs_rank = in_parent(module) && (depth == 0 || module.len() > depth + 1);
-        if needs_rank && rank(module).is_none() {
-            found.insert(format!(
-                "{} is not a known layer",
-                module[..=depth].join("::")
-            ));
-        }
-    }
-    for import in sources.imports() {
-        if let (Some(from), Some(to)) = (rank(&import.from), rank(&import.path))
-            && to > from
-        {
-            let (from, path) = (import.from.join("::"), import.path.join("::"));
-            found.insert(format!("{from} imports {path}"));
-        }
-    }
-    found
 }
 
 /// No import cycle exists among the members of any folder. The members are the folder's own module
@@ -122,7 +96,7 @@ pub fn remoting_in_data_plane(sources: &Sources) -> Violations {
     let mut found = Violations::new();
     for import in sources.imports() {
         if is_within(&import.from, &DATA_PLANE) && is_within(&import.path, &REMOTING) {
-            let (from, module) = (import.from.join("::"), import.path[..2].join("::"));
+            let (from, module) = (import.from.join("::"), import.path[1..3].join("::"));
             found.insert(format!("{from} imports {module}"));
         }
     }
@@ -139,7 +113,7 @@ pub fn remoting_in_data_plane(sources: &Sources) -> Violations {
 pub fn feature_fields(sources: &Sources, features: &[&str]) -> Violations {
     let mut found = Violations::new();
     for feature in features {
-        let state = module_of(&format!("broker/{feature}/state.rs"));
+        let state = module_of(&format!("handlers/{feature}/state.rs"));
         if !sources.modules.contains(&state) {
             found.insert(format!("{feature} has no state.rs"));
         }

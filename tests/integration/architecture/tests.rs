@@ -14,10 +14,10 @@ fn assert_found(found: Violations, expected: &[&str]) {
 }
 
 #[test]
-fn an_upward_import_is_found_wherever_it_is_written() {
+fn an_import_is_found_wherever_it_is_written() {
     for code in [
         "use crate::high::X;",
-        "pub use crate::{high::{X as Y}};",
+        "use crate::{high::{X as Z}};",
         "fn f(_: Vec<super::high::X>) {}",
         "fn f() { use crate::high::X; }",
         "fn f() { assert!(g(&crate::high::X)); }",
@@ -25,10 +25,9 @@ fn an_upward_import_is_found_wherever_it_is_written() {
         "mod inner { type Y = super::super::high::X; }",
         "#[cfg(test)]\nmod tests;\nuse crate::high::X;",
     ] {
-        let sources = parse(&[("low.rs", code), ("high.rs", "")]);
-        let found = rules::layer_order(&sources, &[], &["low", "high"]);
-        assert_found(found, &["low imports high::X"]);
-        assert_found(rules::layer_order(&sources, &[], &["high", "low"]), &[]);
+        let sources = parse(&[("low.rs", code), ("high.rs", "use crate::low::Y;")]);
+        let expected = "high imports low::Y; low imports high::X";
+        assert_found(rules::import_cycles(&sources), &[expected]);
     }
 }
 
@@ -40,25 +39,9 @@ fn test_code_comments_and_strings_are_not_imports() {
     let sources = parse(&[
         ("low.rs", low),
         ("low/fake.rs", "use crate::high::X;"),
-        ("high.rs", ""),
+        ("high.rs", "use crate::low::A;"),
     ]);
-    assert_found(rules::layer_order(&sources, &[], &["low", "high"]), &[]);
-}
-
-#[test]
-fn subfolders_need_a_layer_and_keep_their_order() {
-    let sources = parse(&[
-        ("store/index/a.rs", "use crate::store::read::X;"),
-        ("store/read/mod.rs", ""),
-        ("store/new/a.rs", ""),
-    ]);
-    assert_found(
-        rules::layer_order(&sources, &["store"], &["index", "read"]),
-        &[
-            "store::index::a imports store::read::X",
-            "store::new is not a known layer",
-        ],
-    );
+    assert_found(rules::import_cycles(&sources), &[]);
 }
 
 #[test]
@@ -122,14 +105,17 @@ fn an_import_of_the_harness_is_found_outside_its_commands() {
 fn remoting_is_found_in_a_data_plane_handler() {
     for (code, expected) in [
         (
-            "use crate::protocol::codes::response;",
-            "imports protocol::codes",
+            "use quorumlog_protocol::codes::response;",
+            "imports quorumlog_protocol::codes",
         ),
         (
-            "use crate::protocol; type E = protocol::header::Ext;",
-            "imports protocol::header",
+            "use quorumlog_protocol as protocol; type E = protocol::header::Ext;",
+            "imports quorumlog_protocol::header",
         ),
-        ("use crate::api::Response;", "imports protocol::frame"),
+        (
+            "use crate::api::Response;",
+            "imports quorumlog_protocol::frame",
+        ),
         ("fn f(request: R) { request.frame.len(); }", "reads .frame"),
         ("fn f(request: R) { dbg!(request.frame); }", "reads .frame"),
         ("fn f(Request { frame, .. }: Request) {}", "reads .frame"),
@@ -137,12 +123,12 @@ fn remoting_is_found_in_a_data_plane_handler() {
         let sources = parse(&[
             (
                 "api.rs",
-                "pub use crate::protocol::frame::Reply as Response;",
+                "pub use quorumlog_protocol::frame::Reply as Response;",
             ),
-            ("broker/admin/topics.rs", code),
-            ("broker/produce/send.rs", code),
+            ("handlers/admin/topics.rs", code),
+            ("handlers/produce/send.rs", code),
         ]);
-        let expected = format!("broker::produce::send {expected}");
+        let expected = format!("handlers::produce::send {expected}");
         assert_found(rules::remoting_in_data_plane(&sources), &[&expected]);
     }
 }
@@ -150,6 +136,6 @@ fn remoting_is_found_in_a_data_plane_handler() {
 #[test]
 fn open_fields_are_found() {
     let state = "pub struct A { a: u8, pub(super) b: u8, pub(crate) c: u8 }";
-    let found = rules::feature_fields(&parse(&[("broker/a/state.rs", state)]), &["a", "b"]);
+    let found = rules::feature_fields(&parse(&[("handlers/a/state.rs", state)]), &["a", "b"]);
     assert_found(found, &["a exposes .c", "b has no state.rs"]);
 }

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use hmac::{Hmac, Mac};
 use prost::Message;
-use quorumlog::protocol::grpc::TransactionResolution as Resolution;
-pub use quorumlog::protocol::grpc::test_client::framed;
-use quorumlog::protocol::grpc::test_client::{Connection, Headers, Responses, headers};
-use quorumlog::protocol::grpc::{self, Code, Content, Resource, Status};
 use quorumlog_drills::simulator;
+use quorumlog_protocol::grpc::TransactionResolution as Resolution;
+pub use quorumlog_protocol::grpc::test_client::framed;
+use quorumlog_protocol::grpc::test_client::{Connection, Headers, Responses, headers};
+use quorumlog_protocol::grpc::{self, Code, Content, Resource, Status};
 
 use super::wait::until_ok;
 use super::{Cluster, Setup};

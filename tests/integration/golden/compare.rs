@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumlog::protocol::body::MessageQueue;
-use quorumlog::protocol::body::offsets::read_rows;
-use quorumlog::protocol::body::stats::Progress;
 use quorumlog_drills::wire::{Frame, Record, decode_records};
+use quorumlog_protocol::body::MessageQueue;
+use quorumlog_protocol::body::offsets::read_rows;
+use quorumlog_protocol::body::stats::Progress;
 use serde_json::Value;
 
 use super::transcript::{Recorded, Request};

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use quorumlog::api::{ClientRequest, Refusal};
-use quorumlog::protocol::body::{CheckClientConfig, Heartbeat, LockBatch};
-use quorumlog::protocol::codes::request;
-use quorumlog::protocol::frame::{Frame, Reply};
-use quorumlog::protocol::header::language_number;
-use quorumlog::protocol::message::{Record, records, split_batch};
-use quorumlog::protocol::request::CreateTopic;
-use quorumlog::server::remoting::decode;
+use quorumlog_api::{ClientRequest, Refusal};
+use quorumlog_broker::server::remoting::decode;
+use quorumlog_protocol::body::{CheckClientConfig, Heartbeat, LockBatch};
+use quorumlog_protocol::codes::request;
+use quorumlog_protocol::frame::{Frame, Reply};
+use quorumlog_protocol::header::language_number;
+use quorumlog_protocol::message::{Record, records, split_batch};
+use quorumlog_protocol::request::CreateTopic;
 use serde_json::Value;
 
 use super::recorded::{base64, dir};

@@ -10,8 +10,8 @@ mod renewal;
 use std::io::Write;
 
 use futures_util::stream;
-use quorumlog::protocol::grpc::{self, Code, Command, Message, SystemProperties};
 use quorumlog_drills::wire;
+use quorumlog_protocol::grpc::{self, Code, Command, Message, SystemProperties};
 use tokio::time::Instant;
 
 use super::assert_elapsed;

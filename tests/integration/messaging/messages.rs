@@ -45,7 +45,7 @@ async fn the_trace_topic_exists_and_compressed_bodies_keep_their_flags() {
     }
     let pulled = leader.call(Pull::new("g", TRACE, 0, 0).request()).await;
     let body = pulled.expect("found").body;
-    let read = quorumlog::protocol::message::records(&body)
+    let read = quorumlog_protocol::message::records(&body)
         .into_iter()
         .flatten();
     let read: Vec<_> = read

@@ -1,8 +1,8 @@
 //! Priority topics on both protocols. `tests/clients/test_priority.py` tests the real clients.
 
 use futures_util::future::join_all;
-use quorumlog::protocol::grpc::{self, Code};
 use quorumlog_drills::wire::Popped;
+use quorumlog_protocol::grpc::{self, Code};
 
 use super::pop::pop;
 use super::retention::{KEYS, displace};

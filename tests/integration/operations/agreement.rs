@@ -1,6 +1,6 @@
 //! Members whose files differ, and the group address that they check.
 
-use quorumlog::broker::status::health::{GroupReport, State};
+use quorumlog_broker::handlers::status::health::{GroupReport, State};
 
 use crate::common::prelude::*;
 
@@ -159,7 +159,7 @@ async fn a_shorter_retention_deletes_only_when_every_file_has_it() {
     }
     sleep(Duration::from_secs(15)).await;
     let broker = cluster.connect_leader().await;
-    let delete_expired = quorumlog::protocol::codes::request::DELETE_EXPIRED_COMMITLOG;
+    let delete_expired = quorumlog_protocol::codes::request::DELETE_EXPIRED_COMMITLOG;
     let refused = broker
         .request(Frame::request(delete_expired))
         .await

@@ -2,7 +2,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use quorumlog::config::PROFILE;
+use quorumlog_config::PROFILE;
 
 use crate::common::prelude::*;
 

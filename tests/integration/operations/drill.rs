@@ -10,10 +10,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use quorumlog::protocol::codes::request::SET_MAINTENANCE;
 use quorumlog_drills::cluster::Network;
 use quorumlog_drills::drill::report::{Drill, Report, Verdict};
 use quorumlog_drills::drill::{ExternalCluster, Verb};
+use quorumlog_protocol::codes::request::SET_MAINTENANCE;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::common::drills::{PAUSE, assert_nothing_left, group_file, read_report};
@@ -75,7 +75,7 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
     let html = std::fs::read_to_string(out.path().join("report.html")).expect("a page");
     assert!(html.contains("leader-kill") && html.contains("Client pause"));
     assert!(output.contains("Without a group address"), "{output}");
-    let is_development = quorumlog::config::PROFILE == "dev";
+    let is_development = quorumlog_config::PROFILE == "dev";
     assert_eq!(output.stderr.contains("not optimized"), is_development);
 }
 

@@ -61,7 +61,7 @@ async fn a_node_serves_though_its_output_cannot_be_written() {
 
 #[test]
 fn the_first_line_names_the_profile_and_debug_lines_can_be_switched_on() {
-    let profile = format!("({} profile", quorumlog::config::PROFILE);
+    let profile = format!("({} profile", quorumlog_config::PROFILE);
     for (levels, has_debug) in [("", false), ("debug", true), ("quorumlog=debug", true)] {
         let mut command = cli("namesrv -c missing.conf");
         let log = command.env("RUST_LOG", levels).finish().stderr;

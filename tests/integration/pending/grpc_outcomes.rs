@@ -1,7 +1,7 @@
 //! The status OK of a gRPC call means that the call has taken effect.
 
-use quorumlog::protocol::grpc::TransactionResolution::{self, Commit, Rollback};
-use quorumlog::protocol::grpc::{self, Code, Status};
+use quorumlog_protocol::grpc::TransactionResolution::{self, Commit, Rollback};
+use quorumlog_protocol::grpc::{self, Code, Status};
 
 use super::TOPIC;
 use crate::common::grpc::*;

@@ -2,9 +2,9 @@
 //! refused message appears after the group has recovered.
 
 use futures_util::future::join_all;
-use quorumlog::protocol::codes::response::RPC_TIME_OUT;
 use quorumlog_drills::history::{Call, Event, QUORUM_LOSS, What};
 use quorumlog_drills::workload::Producers;
+use quorumlog_protocol::codes::response::RPC_TIME_OUT;
 
 use crate::common::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::FileExt;
 
-use quorumlog::node::role::RoleFiles;
+use quorumlog_broker::node::role::RoleFiles;
 use quorumlog_raft::env::Env;
 
 use crate::common::pair::send;

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use quorumlog::broker::status::health::State;
-use quorumlog::protocol::codes::request::EXCHANGE_BROKER_HA_INFO;
+use quorumlog_broker::handlers::status::health::State;
+use quorumlog_protocol::codes::request::EXCHANGE_BROKER_HA_INFO;
 
 use super::document::Runbook;
 use crate::common::prelude::*;

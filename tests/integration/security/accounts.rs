@@ -1,6 +1,6 @@
 //! The first admin, weak passwords, and the audit lines of changes.
 
-use quorumlog::config::Config;
+use quorumlog_config::Config;
 use quorumlog_drills::wire::Identity;
 
 use super::fixture::*;

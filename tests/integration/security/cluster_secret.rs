@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorumlog::config::{SecretConfig, SecurityConfig};
-use quorumlog::tls::SecureNet;
+use quorumlog_broker::tls::SecureNet;
 use quorumlog_chaos::requests::peer_handshake::{self, Hello};
+use quorumlog_config::{SecretConfig, SecurityConfig};
 use quorumlog_drills::simulator;
 use quorumlog_drills::wire::{HeaderKind, Identity};
 use quorumlog_drills::workload::Producers;

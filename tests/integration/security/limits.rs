@@ -18,7 +18,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use quorumlog::limits::Resource;
+use quorumlog_api::limits::Resource;
 use quorumlog_chaos::requests::Subject;
 use quorumlog_drills::wire::{self, HeaderKind};
 use rustix::process::{self, getrlimit, setrlimit};

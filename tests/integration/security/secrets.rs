@@ -1,7 +1,7 @@
 //! Plants secrets, and searches everything that a node emits for them.
 
-use quorumlog::protocol::codes::request::ALL;
 use quorumlog_chaos::requests::Subject;
+use quorumlog_protocol::codes::request::ALL;
 
 use super::fixture::*;
 use super::tls::{Authority, ECDSA};

@@ -4,9 +4,9 @@ use std::cell::Cell;
 
 use futures_util::future::join_all;
 use futures_util::stream;
-use quorumlog::protocol::grpc::{Code, HeartbeatResponse};
 use quorumlog_drills::simulator;
 use quorumlog_drills::wire::Identity;
+use quorumlog_protocol::grpc::{Code, HeartbeatResponse};
 use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, timeout};
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use quorumlog::config::{ClientTlsConfig, IdentityFiles};
+use quorumlog_config::{ClientTlsConfig, IdentityFiles};
 use quorumlog_drills::wire::Identity;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SignatureAlgorithm,
@@ -73,7 +73,7 @@ impl Authority {
         };
         Identity {
             signer: None,
-            tls: Some(quorumlog::tls::connector(&config).unwrap()),
+            tls: Some(quorumlog_broker::tls::connector(&config).unwrap()),
         }
     }
 }

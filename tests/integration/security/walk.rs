@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::{StreamExt, stream};
-use quorumlog::protocol::codes::request::ALL;
 use quorumlog_chaos::requests::Subject;
 use quorumlog_chaos::requests::peer_handshake::{self, Answer, Hello};
 use quorumlog_drills::wire::Identity;
+use quorumlog_protocol::codes::request::ALL;
 
 use super::fixture::*;
 use crate::common::prelude::*;

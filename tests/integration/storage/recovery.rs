@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorumlog::protocol::codes::request::SET_MAINTENANCE;
+use quorumlog_protocol::codes::request::SET_MAINTENANCE;
 
 use crate::common::prelude::*;
 

@@ -111,7 +111,7 @@ fn the_sabotages_of_dependencies_are_in_the_registry() {
 fn the_variable_changes_nothing() {
     let plain = version(None);
     assert!(plain.status.success());
-    let (number, profile) = (env!("CARGO_PKG_VERSION"), quorumlog::config::PROFILE);
+    let (number, profile) = (env!("CARGO_PKG_VERSION"), quorumlog_config::PROFILE);
     let expected = format!("quorumlog {number} ({profile} profile");
     assert!(plain.stdout.starts_with(expected.as_bytes()), "{plain:?}");
     for name in ["ack-before-sync", "no such sabotage"] {

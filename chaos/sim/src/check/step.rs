@@ -9,10 +9,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use quorumlog::store::ClockState;
 use quorumlog_chaos::offline::Vote;
 use quorumlog_drills::history::{NODE, Recorder, WIPE};
 use quorumlog_raft::{Role, Status};
+use quorumlog_store::ClockState;
 
 use super::disks::{durable_copies, durable_vote, holds_log_end};
 use super::verdict::{Verdict, violated};

@@ -4,12 +4,12 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumlog::broker::Node;
-use quorumlog::node::RunningNode;
-use quorumlog::protocol::filter::Filter;
-use quorumlog::store::{ClockState, ReadLimits, ReadOutcome, Store, StoreError};
+use quorumlog_broker::handlers::Node;
+use quorumlog_broker::node::RunningNode;
 use quorumlog_drills::wire::{Record, RecordError, decode_records};
+use quorumlog_protocol::filter::Filter;
 use quorumlog_raft::{Group, Role, Status};
+use quorumlog_store::{ClockState, ReadLimits, ReadOutcome, Store, StoreError};
 
 /// The reason why a node did not return the records of a queue.
 #[derive(Debug, thiserror::Error)]

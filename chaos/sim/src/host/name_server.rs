@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorumlog::config::NameServerConfig;
-use quorumlog::server::name_server::Service;
+use quorumlog_broker::server::name_server::Service;
+use quorumlog_config::NameServerConfig;
 
 use super::process::ACCESS_KEYS;
 use super::tcp::Interface;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use quorumlog::config::Config;
-use quorumlog::node::{self, StartOptions};
+use quorumlog_broker::node::{self, StartOptions};
+use quorumlog_config::Config;
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::{Clock, Env, WriterMode};
 use quorumlog_raft::{AppliedMark, Committed, RaftConfig, StateMachine};

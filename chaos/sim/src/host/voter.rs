@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use quorumlog::config::Config;
+use quorumlog_config::Config;
 use quorumlog_drills::workload;
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::{Committed, EntryId, Position};

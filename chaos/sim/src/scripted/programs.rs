@@ -7,9 +7,9 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 
 use clap::Parser;
-use quorumlog::config::{AddressClaim, Config, LocalMachine, NameServerConfig};
-use quorumlog::node::{self, StartOptions};
-use quorumlog::server::name_server::Service;
+use quorumlog_broker::node::{self, StartOptions};
+use quorumlog_broker::server::name_server::Service;
+use quorumlog_config::{AddressClaim, Config, LocalMachine, NameServerConfig};
 use quorumlog_raft::Level;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;

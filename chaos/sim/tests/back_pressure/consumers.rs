@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use quorumlog::protocol::message::split_records;
 use quorumlog_chaos::requests::Subject;
 use quorumlog_drills::wire::Pull;
+use quorumlog_protocol::message::split_records;
 use quorumlog_sim::host::tcp::Interface;
 
 use super::*;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use quorumlog::protocol::codes::request;
 use quorumlog_drills::wire::{Connection, Frame, Message, Topic, code};
+use quorumlog_protocol::codes::request;
 use quorumlog_sim::clients::{connect, send_request};
 use quorumlog_sim::host::tcp::Buffers;
 use quorumlog_sim::worlds::writes::testbed::Testbed;

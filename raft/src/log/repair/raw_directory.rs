@@ -33,7 +33,7 @@ pub(crate) enum Wanted {
     Snapshot(u64),
 }
 
-crate::tagged!(Wanted { 0 => Entries(position), 1 => Snapshot(offset) });
+quorumlog_tagged::tagged!(Wanted { 0 => Entries(position), 1 => Snapshot(offset) });
 
 /// The files of a log, which need not be open. All methods block on disk I/O.
 #[derive(Clone)]

@@ -133,7 +133,7 @@ enum AppendAnswerData {
     HigherVote(VoteData),
 }
 
-crate::tagged!(AppendAnswerData { 0 => Matched(id), 1 => Conflict(id), 2 => HigherVote(vote) });
+quorumlog_tagged::tagged!(AppendAnswerData { 0 => Matched(id), 1 => Conflict(id), 2 => HigherVote(vote) });
 
 #[derive(Serialize, Deserialize)]
 struct TransferData {
@@ -154,7 +154,7 @@ enum TransferAnswerData {
     },
 }
 
-crate::tagged!(TransferAnswerData {
+quorumlog_tagged::tagged!(TransferAnswerData {
     0 => Accepted,
     1 => VoteChanged { expected, actual },
     2 => LogNotFlushed { expected, actual },

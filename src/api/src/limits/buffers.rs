@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_protocol::frame::FRAME_BYTES_MAX;
 use quorumlog_raft::NodeId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce};
 use tokio::time::{Instant, timeout};
@@ -22,8 +23,7 @@ use tokio::time::{Instant, timeout};
 use super::allocator::release_free_memory;
 use super::resource::Gauge;
 use super::responses::{Pool, Recipient, ResponseMemory};
-use crate::api::{Owner, RequestKind};
-use crate::protocol::frame::FRAME_BYTES_MAX;
+use crate::{Owner, RequestKind};
 
 /// Holdings are rounded down to this many bytes, so that most requests change no shared counter.
 const GRANULE_BYTES: u64 = 4 * 1024;

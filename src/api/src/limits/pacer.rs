@@ -21,12 +21,11 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use futures_util::{pending, poll};
+use quorumlog_protocol::message::batch_len;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Mutex, watch};
 use tokio::task::{block_in_place, yield_now};
 use tokio::time::{Instant, timeout};
-
-use crate::protocol::message::batch_len;
 
 /// The order in which work gets the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -216,7 +215,6 @@ impl Pacer {
     }
 
     /// Returns the number of [`PendingPop`]s that began in the current period.
-    #[cfg(test)]
     pub fn pending_pops(&self) -> usize {
         self.sends[0].pops.lock().receiver_count()
     }
@@ -344,7 +342,7 @@ mod tests {
 
     #[test]
     fn a_batch_of_many_small_messages_ends_its_round() {
-        use crate::protocol::message::{BatchItem, push_batch_item};
+        use quorumlog_protocol::message::{BatchItem, push_batch_item};
         for (messages, bytes, is_spent) in [(0, 0, false), (3, 10_000, false), (300, 100, true)] {
             let item = BatchItem {
                 flag: 0,

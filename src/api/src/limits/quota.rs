@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::resource::{Exceeded, Gauge};
-use crate::api::Owner;
+use crate::Owner;
 
 const SHARE_PER_FREE: u64 = 4;
 

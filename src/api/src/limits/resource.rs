@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::log_rate::LogRateLimit;
-use crate::api::{Owner, Refusal};
+use crate::{Owner, Refusal};
 
 /// Defines [`Resource`] from a list of variants with their configuration keys and units.
 macro_rules! resources {

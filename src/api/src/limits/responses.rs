@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::api::Owner;
+use crate::Owner;
 
 /// A response of up to this many bytes needs about as much memory as its long poll did.
 pub const UNRESERVED_BYTES_MAX: usize = 4 * 1024;

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::resource::{Exceeded, Gauge};
-use crate::api::Owner;
+use crate::Owner;
 
 /// An owner may send this far ahead of its rate.
 const BURST: Duration = Duration::from_secs(1);

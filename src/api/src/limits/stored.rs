@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::quota::{Permit, Quota, is_within_share};
 use super::resource::Exceeded;
-use crate::api::Owner;
+use crate::Owner;
 
 /// A recount is due when finished writes amount to this fraction of the limit.
 const RECOUNT_DIVISOR: u64 = 50;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::failures::{FailureBudget, Token};
 use super::quota::{Permit, Quota};
 use super::resource::Exceeded;
-use crate::api::Owner;
+use crate::Owner;
 
 /// The time in which a connection must log in. A remoting signature covers the body, so the time
 /// must suffice for a large first message on a slow link.

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::remarks::RemarkCause;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::connection::Connection;
 use super::error::ClientError;
 use super::exchange::Request;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::message::Record;
-use crate::protocol::remarks::RemarkCause;
 
 /// The bit of a pull's `sysFlag` that indicates a `subscription` field.
 const PULL_HAS_SUBSCRIPTION: i32 = 1 << 2;

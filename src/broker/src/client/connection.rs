@@ -10,6 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorumlog_protocol::access::{Credentials, signature};
+use quorumlog_protocol::frame::{Frame, encode_request};
+use quorumlog_protocol::header::FLAG_ONEWAY;
 use quorumlog_raft::env::{Net, PeerStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
@@ -17,9 +20,6 @@ use tokio::time::timeout;
 
 use super::error::ClientError;
 use super::exchange::{Request, Response};
-use crate::access::{Credentials, signature};
-use crate::protocol::frame::{Frame, encode_request};
-use crate::protocol::header::FLAG_ONEWAY;
 
 /// Minimum free space in the receive buffer before each read, in bytes.
 const READ_BYTES: usize = 16 * 1024;
@@ -84,7 +84,11 @@ impl Connector {
     }
 
     /// Sends one request over a new connection.
-    pub(crate) async fn call(&self, to: &str, request: &Request) -> Result<Response, ClientError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Connector::connect`] and [`Connection::call`] do.
+    pub async fn call(&self, to: &str, request: &Request) -> Result<Response, ClientError> {
         self.connect(to).await?.call(request).await
     }
 

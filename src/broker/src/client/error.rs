@@ -4,9 +4,8 @@ use std::fmt::Display;
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use quorumlog_protocol::remarks::RemarkCause;
 use quorumlog_raft::env::HANDSHAKE_FAILED;
-
-use crate::protocol::remarks::RemarkCause;
 
 /// The reason why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +30,7 @@ pub enum ClientError {
     /// The server responded with a code other than `SUCCESS`.
     #[error("the server responded with code {code}: {remark}")]
     Code {
-        /// A code from [`crate::protocol::codes::response`].
+        /// A code from [`quorumlog_protocol::codes::response`].
         code: i32,
         /// The server's explanation; empty if the response has none.
         remark: String,

@@ -3,12 +3,12 @@
 use std::fmt::Display;
 
 use bytes::Bytes;
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Frame;
+use quorumlog_protocol::header::{Ext, SentExt};
 use serde::de::DeserializeOwned;
 
 use super::error::ClientError;
-use crate::protocol::codes::response;
-use crate::protocol::frame::Frame;
-use crate::protocol::header::{Ext, SentExt};
 
 /// A remoting request. The connection assigns the request id (`opaque`) when it sends the request.
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Creates an empty request with a code from [`crate::protocol::codes::request`].
+    /// Creates an empty request with a code from [`quorumlog_protocol::codes::request`].
     pub fn new(code: i32) -> Request {
         Request {
             code,
@@ -44,7 +44,7 @@ impl Request {
 /// A remoting response with any code.
 #[derive(Clone, Debug)]
 pub struct Response {
-    /// A code from [`crate::protocol::codes::response`].
+    /// A code from [`quorumlog_protocol::codes::response`].
     pub code: i32,
     /// The server's explanation or warning; empty if the response has none.
     pub remark: String,

@@ -3,8 +3,9 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::names::FRONT;
+
 use super::route::ClusterInfo;
-use crate::protocol::names::FRONT;
 
 /// A broker group as the name servers list it, or as `--broker` names it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::names::FRONT;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::connection::Connection;
 use super::error::ClientError;
 use super::exchange::{Request, Response};
-use crate::protocol::codes::request as code;
-use crate::protocol::names::FRONT;
 
 /// The brokers and queues of a topic (RocketMQ's `TopicRouteData`).
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -1,13 +1,13 @@
 //! Sends one message, and classifies the result as stored, not stored or unknown.
 
 use bytes::Bytes;
+use quorumlog_api::AckStatus;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::message::push_property;
 
 use super::connection::Connection;
 use super::error::ClientError;
 use super::exchange::{Request, Response};
-use crate::api::AckStatus;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::message::push_property;
 
 /// A message to send.
 #[derive(Clone, Debug, Default)]

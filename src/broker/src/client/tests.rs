@@ -3,13 +3,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::{Frame, Reply};
 use quorumlog_raft::env::Net;
 use quorumlog_raft::env::memory::MemoryNet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::protocol::codes::response;
-use crate::protocol::frame::{Frame, Reply};
 
 /// An address on which nothing listens.
 const DEAD: &str = "dead:1";

@@ -23,12 +23,12 @@ use std::time::Duration;
 use chrono::DateTime;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
+use quorumlog_api::{AckStatus, Refusal};
+use quorumlog_config::{AckPolicy, Copies};
 use quorumlog_raft::{EntryId, Group, InSync, NodeId, Role, is_remote};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::names::NodeNames;
-use crate::api::{AckStatus, Refusal};
-use crate::config::{AckPolicy, Copies};
 
 /// The time for which the in-sync set is cached.
 const CACHE_TTL: Duration = Duration::from_millis(1);

@@ -24,10 +24,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorumlog_raft::env;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_store::{ClockState, Deadline, Store};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
-
-use crate::store::{ClockState, Deadline, Store};
 
 /// The difference in ms between a node's system clock and group wall time above which the node logs
 /// a warning and the group is degraded.

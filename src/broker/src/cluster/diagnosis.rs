@@ -4,11 +4,10 @@
 //! [`Refusal::Busy`]. [`diagnose`] turns it into [`Refusal::NoQuorum`] only if there is evidence.
 //! Responses, metrics, alerts and the console all derive their cause from the result.
 
+use quorumlog_api::Refusal;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Group, Refusal as LogRefusal, WriteKind};
 use tokio::time::Instant;
-
-use crate::api::Refusal;
 
 /// The state of the group when a request ends, as one node knows it.
 #[derive(Clone, Debug)]

@@ -12,18 +12,18 @@ use std::time::Duration;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use hashbrown::HashMap;
+use quorumlog_api::{
+    Cause, ClientResponse, Listener, Login, Outcome, Principal, REPLY_WITHIN, Refusal, RequestKind,
+};
+use quorumlog_protocol::frame::Reply;
 use quorumlog_raft::WriteKind;
+use quorumlog_store::{Command, WriteOutcome};
 
 use self::authorizer::Authorizer;
 use self::needs::Rule;
 use super::proposer::Proposing;
 use super::request::Request;
 use super::write::Write;
-use crate::api::{
-    Cause, ClientResponse, Listener, Login, Outcome, Principal, REPLY_WITHIN, Refusal, RequestKind,
-};
-use crate::protocol::frame::Reply;
-use crate::store::{Command, WriteOutcome};
 
 /// The callers that an endpoint is meant for. There is no default.
 ///
@@ -39,7 +39,7 @@ pub(crate) enum Audience {
     /// Super user, and are written to the audit log.
     Admin(Rule),
     /// Requests with which a broker joins a master or a name server. They require
-    /// [`Caller::is_peer`](crate::api::Caller::is_peer).
+    /// [`Caller::is_peer`](quorumlog_api::Caller::is_peer).
     Peer,
     /// Requests of the other nodes of the group. They require [`Principal::Node`].
     Node,
@@ -396,7 +396,7 @@ macro_rules! admin {
     };
     (@$constructor:ident, $code:ident, $($argument:expr),+) => {{
         use $crate::cluster::endpoint::*;
-        let kind = $crate::api::RequestKind::Admin($crate::protocol::codes::request::$code);
+        let kind = quorumlog_api::RequestKind::Admin(quorumlog_protocol::codes::request::$code);
         Endpoint::$constructor(kind, $($argument),+)
     }};
 }
@@ -418,7 +418,7 @@ macro_rules! client {
     };
     (@$constructor:ident, $kind:ident, $how:expr, $($function:expr),+) => {{
         use $crate::cluster::endpoint::*;
-        let kind = $crate::api::RequestKind::$kind;
+        let kind = quorumlog_api::RequestKind::$kind;
         Endpoint::$constructor(kind, $how, Audience::Client(needs::client), $($function),+)
     }};
 }

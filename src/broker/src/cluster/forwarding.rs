@@ -13,6 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quorumlog_api::limits::{Limits, LogRateLimit, Permit};
+use quorumlog_api::{Cause, ClientRequest, LogPoint, Outcome, Principal, REPLY_WITHIN, Refusal};
 use quorumlog_raft::{CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View, is_remote};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -23,8 +25,6 @@ use super::poll_calls::PollCalls;
 use super::request::{RESPONSE_MARGIN, Request};
 use super::stats::downtime::Ledger;
 use super::stream::{CopyResult, Stall};
-use crate::api::{Cause, ClientRequest, LogPoint, Outcome, Principal, REPLY_WITHIN, Refusal};
-use crate::limits::{Limits, LogRateLimit, Permit};
 
 /// A waiting write counts as at least this many bytes.
 const WRITE_BYTES_MIN: usize = 4 * 1024;

@@ -3,7 +3,7 @@
 //! The router looks up the endpoint of each request and runs its handler on a node that may serve
 //! it, forwarding the request if necessary. Every write goes through the `stream` of the node that
 //! received it, and the leader's proposer batches writes into log entries. The handlers themselves
-//! are in `broker`.
+//! are in `handlers`.
 //!
 //! Three invariants hold throughout: no write is acknowledged before it is committed, no write
 //! takes effect twice, and a write whose outcome is unknown is never reported as refused.
@@ -31,8 +31,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_api::Refusal;
+use quorumlog_api::limits::Limits;
 use quorumlog_raft::tasks::Spawner;
 use quorumlog_raft::{Group, NodeId, View};
+use quorumlog_store::Store;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -52,9 +55,6 @@ use self::stats::Stats;
 use self::stats::downtime::Downtime;
 use self::stats::stages::WriteStages;
 use self::stream::Stream;
-use crate::api::Refusal;
-use crate::limits::Limits;
-use crate::store::Store;
 
 /// A handle to this node's Raft group and peers, for handlers and background tasks.
 #[derive(Clone)]

@@ -3,10 +3,9 @@
 //! In DLedger and controller mode a node has a name such as `n0`. In master/slave mode that name is
 //! internal, so a broker is named by its role, its `brokerId` and its client address.
 
+use quorumlog_api::{Reason, reasons};
 use quorumlog_raft::{Group, NodeId, NodeName};
-
-use crate::api::{Reason, reasons};
-use crate::store::{NodeInfo, Store};
+use quorumlog_store::{NodeInfo, Store};
 
 /// Names nodes in the terms of the group's replication mode.
 #[derive(Clone)]

@@ -15,20 +15,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quorumlog_api::{AckStatus, Cause, Refusal};
 use quorumlog_raft::group::MAX_PAYLOAD_BYTES;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::tasks::{Tasks, detach};
 use quorumlog_raft::timing::TimedMutex;
 use quorumlog_raft::{Done, Group, ProposeError, WriteKind};
+use quorumlog_store::format::entry::decode_outcomes;
+use quorumlog_store::{Command, CommandOutcome, EntryBuilder, Numbered, WriteOutcome};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::acks::Acks;
 use super::stats::stages::WriteStages;
 use super::write::{self, Write};
-use crate::api::{AckStatus, Cause, Refusal};
-use crate::store::format::entry::decode_outcomes;
-use crate::store::{Command, CommandOutcome, EntryBuilder, Numbered, WriteOutcome};
 
 /// A partly filled batch is proposed only while fewer entries than this are in flight.
 const IN_FLIGHT_MAX: usize = 2;

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::{Limits, ResponseMemory};
+use quorumlog_api::{Caller, ClientChannel, ClientRequest, Payload, REPLY_WITHIN, Refusal};
+use quorumlog_protocol::frame::Frame;
 use quorumlog_raft::NodeId;
+use quorumlog_store::{ForwardedId, WriteId};
 use tokio::time::{Instant, timeout_at};
-
-use crate::api::{Caller, ClientChannel, ClientRequest, Payload, REPLY_WITHIN, Refusal};
-use crate::limits::{Limits, ResponseMemory};
-use crate::protocol::frame::Frame;
-use crate::store::{ForwardedId, WriteId};
 
 /// The part of a request's time that is reserved for the leader's response to travel back.
 pub(crate) const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
@@ -210,8 +209,9 @@ impl Request {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_api::{BatchAckRequest, PullRequest, QueueAck};
+
     use super::*;
-    use crate::api::{BatchAckRequest, PullRequest, QueueAck};
 
     #[test]
     fn a_resumed_long_poll_keeps_its_end() {

@@ -19,6 +19,8 @@ mod writes;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_api::limits::SEND_WAIT_MAX;
+use quorumlog_api::{Refusal, RequestKind, Responder};
 use quorumlog_raft::tasks::Tasks;
 
 use self::reads::ReplyTo;
@@ -29,8 +31,6 @@ use super::Cluster;
 use super::endpoint::Endpoints;
 use super::proposer::Proposing;
 use super::request::Request;
-use crate::api::{Refusal, RequestKind, Responder};
-use crate::limits::SEND_WAIT_MAX;
 
 impl<N: Send + Sync> Router<N> {
     /// Creates a router, and adds its background work to `tasks`.

@@ -23,8 +23,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use quorumlog_api::limits::Permit;
+use quorumlog_api::{Outcome, Refusal, RequestKind, Responder};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::timing::TimedMutex;
+use quorumlog_store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -33,9 +36,6 @@ use self::shares::{
     Demand, LaneDecision, OUTCOME_BYTES_MAX, Path, ROUND_WRITES, Usage, WriteLanes,
 };
 use super::request::{RESPONSE_MARGIN, Request};
-use crate::api::{Outcome, Refusal, RequestKind, Responder};
-use crate::limits::Permit;
-use crate::store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
 
 /// The size in bytes up to which only the length of the window bounds an outcome.
 const SMALL_OUTCOME_BYTES: usize = 512;
@@ -75,7 +75,7 @@ pub(crate) enum CopyResult {
     Lost(String),
 }
 
-quorumlog_raft::tagged!(CopyResult {
+quorumlog_tagged::tagged!(CopyResult {
     0 => Applied(outcome),
     1 => NotProposed(outcome),
     2 => Returned(stall),

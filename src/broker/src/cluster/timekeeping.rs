@@ -15,15 +15,15 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
+use quorumlog_api::REPLY_WITHIN;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, Role, is_remote};
+use quorumlog_store::Command;
 use tokio::time::Instant;
 
 use super::clock::{PeerTime, SKEW_WARNING_MS};
 use super::handle::leadership::LOST_AFTER;
 use super::{Cluster, PEER_QUERY_TIMEOUT, wait_for_change};
-use crate::api::REPLY_WITHIN;
-use crate::store::Command;
 
 /// The interval at which the clocks are compared.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumlog_api::limits::Limits;
+use quorumlog_api::{Caller, ClientRequest, ClientResponse};
 use quorumlog_raft::Group;
 use tokio::time::Instant;
 
@@ -11,8 +13,6 @@ use super::clock::PeerTime;
 use super::forwarding::Forwarding;
 use super::forwarding::wire::{PeerAnswer, PeerRequest};
 use super::request::Request;
-use crate::api::{Caller, ClientRequest, ClientResponse};
-use crate::limits::Limits;
 
 /// Returns the encoded response to a call that the witness does not serve.
 pub(crate) fn not_served() -> Bytes {

@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use compact_str::CompactString;
+use quorumlog_protocol::message::{NewRecord, Record};
+use quorumlog_protocol::names;
+use quorumlog_store::format::pop::Requeue;
+use quorumlog_store::{Command, Deduplication, EntryBuilder, Numbered, PendingMessage};
 use smallvec::SmallVec;
 
 use quorumlog_raft::WriteKind;
-
-use crate::protocol::message::{NewRecord, Record};
-use crate::protocol::names;
-use crate::store::format::pop::Requeue;
-use crate::store::{Command, Deduplication, EntryBuilder, Numbered, PendingMessage};
 
 /// A prepared write. It is kept until its outcome is known.
 pub(crate) struct Write {

@@ -22,8 +22,11 @@ pub mod status;
 use std::sync::{Arc, LazyLock};
 
 use futures_util::future::BoxFuture;
+use quorumlog_api::{ClientResponse, RequestKind};
+use quorumlog_config::Config;
 use quorumlog_raft::Group;
 use quorumlog_raft::tasks::Tasks;
+use quorumlog_store::Store;
 
 pub(crate) use self::admin::controller_metadata;
 pub(crate) use self::admin::groups::requested_group;
@@ -34,13 +37,10 @@ use self::context::Context;
 use self::context::long_poll::LongPolls;
 use self::naming::NameServer;
 pub use self::node::Node;
-use crate::api::{ClientResponse, RequestKind};
 use crate::cluster::endpoint::{Endpoint, Endpoints};
 use crate::cluster::request::Request;
 use crate::cluster::router::{Observers, PollClaim, Router};
 use crate::cluster::{Cluster, availability, timekeeping};
-use crate::config::Config;
-use crate::store::Store;
 
 /// Returns the table of all endpoints that a node serves.
 pub(crate) fn endpoints() -> Endpoints<Node> {

@@ -2,17 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::attributes::{self, Scope};
+use quorumlog_protocol::body::TopicSettings;
 use serde_json::Value;
-
-use crate::protocol::attributes::{self, Scope};
-use crate::protocol::body::TopicSettings;
 
 /// The most topics or groups that one warning names.
 const NAMES_MAX: usize = 10;
 
 /// The topics and groups that have lost an attribute, by the attribute's scope and key.
 #[derive(Default)]
-pub(crate) struct DroppedAttributes(BTreeMap<(Scope, String), BTreeSet<String>>);
+pub struct DroppedAttributes(BTreeMap<(Scope, String), BTreeSet<String>>);
 
 impl DroppedAttributes {
     /// Removes the refused attributes of a topic.

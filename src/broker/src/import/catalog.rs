@@ -2,6 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::attributes::{CLEANUP_POLICY, MESSAGE_TYPE, QUEUE_TYPE};
+use quorumlog_protocol::body::TopicSettings;
+use quorumlog_protocol::body::groups::GroupSettings;
+use quorumlog_protocol::names::{self, QUEUES_MAX};
+use quorumlog_store::{SubscriptionGroupConfig, TopicConfig};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -9,13 +14,8 @@ use super::attributes::DroppedAttributes;
 use super::error::{Findings, ImportError};
 use super::source::conf::BrokerConf;
 use super::tables::Tables;
-use crate::broker::context::attributes::is_priority;
-use crate::broker::requested_group;
-use crate::protocol::attributes::{CLEANUP_POLICY, MESSAGE_TYPE, QUEUE_TYPE};
-use crate::protocol::body::TopicSettings;
-use crate::protocol::body::groups::GroupSettings;
-use crate::protocol::names::{self, QUEUES_MAX};
-use crate::store::{SubscriptionGroupConfig, TopicConfig};
+use crate::handlers::context::attributes::is_priority;
+use crate::handlers::requested_group;
 
 /// The topic attributes that select a missing feature, each with the name of that feature.
 const UNSUPPORTED_ATTRIBUTES: [(&str, &str, &str); 3] = [
@@ -89,7 +89,7 @@ impl Catalog {
     }
 
     /// Rejects the priority topics if the broker with `conf` treats 0 as the most urgent priority.
-    pub(crate) fn check_priority_order(&mut self, conf: &BrokerConf, findings: &mut Findings) {
+    pub fn check_priority_order(&mut self, conf: &BrokerConf, findings: &mut Findings) {
         const KEY: &str = "priorityOrderAsc";
         if conf.value(KEY).is_none() || conf.is_on(KEY) {
             return;
@@ -112,7 +112,7 @@ impl Catalog {
 }
 
 /// Returns whether RocketMQ uses a topic only for its own bookkeeping.
-pub(crate) fn is_internal(topic: &str) -> bool {
+pub fn is_internal(topic: &str) -> bool {
     names::is_pending_topic(topic)
         || names::has_system_prefix(topic)
         || topic == names::TRANSACTION_OP_TOPIC

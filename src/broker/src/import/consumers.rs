@@ -3,17 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::names;
+use quorumlog_protocol::pop::RequestMode;
+use quorumlog_store::format::pop::{Pop, PopQueue, PopSelection};
+use quorumlog_store::state::popped::{IN_FLIGHT_MAX, POP_MESSAGES_MAX};
+use quorumlog_store::{Command, SubscriptionGroupConfig};
+
 use super::catalog::Catalog;
 use super::error::{Findings, ImportError};
 use super::pending::pops::{Delivery, InFlight};
 use super::queues::Queues;
 use super::report::Report;
 use super::tables::Tables;
-use crate::protocol::names;
-use crate::protocol::pop::RequestMode;
-use crate::store::format::pop::{Pop, PopQueue, PopSelection};
-use crate::store::state::popped::{IN_FLIGHT_MAX, POP_MESSAGES_MAX};
-use crate::store::{Command, SubscriptionGroupConfig};
 
 /// The bound on an imported pop time and invisible time, in milliseconds.
 const TIME_MAX_MS: i64 = 1 << 50;

@@ -7,6 +7,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorumlog_config::Config;
+use quorumlog_protocol::message::{BODY_BYTES_MAX, NewRecord, Record, property, push_property};
+use quorumlog_protocol::names::{self, QUEUES_MAX, SCHEDULE_TOPIC, TIMER_TOPIC};
+use quorumlog_protocol::permission::PERM_READ_WRITE;
+use quorumlog_store::{Command, TopicConfig};
+
 use super::catalog::{Catalog, is_internal};
 use super::consumers;
 use super::error::{Findings, ImportError};
@@ -17,13 +23,8 @@ use super::report::{Progress, QueueReport, Report};
 use super::source::Source;
 use super::target::Sink;
 use super::unplaced::Unplaced;
-use crate::broker::context::attributes::is_priority;
-use crate::broker::{check_reserve, missing_feature};
-use crate::config::Config;
-use crate::protocol::message::{BODY_BYTES_MAX, NewRecord, Record, property, push_property};
-use crate::protocol::names::{self, QUEUES_MAX, SCHEDULE_TOPIC, TIMER_TOPIC};
-use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::{Command, TopicConfig};
+use crate::handlers::context::attributes::is_priority;
+use crate::handlers::{check_reserve, missing_feature};
 
 /// The `sysFlag` bit of a record that holds a whole batch.
 const SYS_FLAG_INNER_BATCH: i32 = 1 << 7;

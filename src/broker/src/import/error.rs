@@ -4,9 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorumlog_raft::offline::OfflineError;
-
-use crate::store::StoreError;
-use crate::store::space::SpaceError;
+use quorumlog_store::StoreError;
+use quorumlog_store::space::SpaceError;
 
 /// The names of losses at either end of the log. No topic has a dot in its name.
 pub(super) const LOG_START: &str = "log.start";

@@ -28,22 +28,22 @@ mod unplaced;
 
 use std::path::PathBuf;
 
+use quorumlog_config::Config;
 use quorumlog_raft::env::Env;
 
-pub(crate) use self::attributes::DroppedAttributes;
-pub(crate) use self::catalog::is_internal;
+pub use self::attributes::DroppedAttributes;
+pub use self::catalog::is_internal;
 pub use self::catalog::{Catalog, is_built_in};
 pub use self::error::{Findings, ImportError};
-pub(crate) use self::pending::pops::is_checkpoint;
+pub use self::pending::pops::is_checkpoint;
 pub use self::report::{Progress, QueueReport, RecordCounts, Report};
 pub use self::source::conf::BrokerConf;
-pub(crate) use self::source::features::BY_KEY;
+pub use self::source::features::BY_KEY;
 
 use self::convert::Conversion;
 use self::queues::Queues;
 use self::source::Source;
 use self::target::{Discard, Sink, Target};
-use crate::config::Config;
 
 /// The parameters of an import.
 #[derive(Clone, Debug, Default)]

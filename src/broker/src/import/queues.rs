@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorumlog_protocol::message::{Record, SYS_FLAG_PREPARED};
+use quorumlog_protocol::names::{self, QUEUES_MAX};
+
 use super::catalog::{Catalog, is_built_in, is_internal};
 use super::error::{Findings, ImportError, LOG_END};
 use super::pending::is_tracked;
@@ -11,8 +14,6 @@ use super::source::commit_log::End;
 use super::source::conf::BrokerConf;
 use super::source::consume_queue::{ConsumeQueue, Place};
 use super::source::files::list;
-use crate::protocol::message::{Record, SYS_FLAG_PREPARED};
-use crate::protocol::names::{self, QUEUES_MAX};
 
 /// The number of slots that all queues together read ahead.
 const READ_AHEAD_SLOTS: u64 = 500_000;

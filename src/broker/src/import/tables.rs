@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_protocol::body::TopicSettings;
+use quorumlog_protocol::pop::Mode;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::protocol::body::TopicSettings;
-use crate::protocol::pop::Mode;
-
 /// The consumer group under which RocketMQ records the progress of its transaction checks.
-pub(crate) const TRANSACTION_GROUP: &str = "CID_RMQ_SYS_TRANS";
+pub const TRANSACTION_GROUP: &str = "CID_RMQ_SYS_TRANS";
 /// The consumer group under which RocketMQ records the POP checkpoints that it has processed.
-pub(crate) const REVIVE_GROUP: &str = "CID_RMQ_SYS_REVIVE_GROUP";
+pub const REVIVE_GROUP: &str = "CID_RMQ_SYS_REVIVE_GROUP";
 
 /// Returns whether `topic` holds POP checkpoints and acknowledgements.
-pub(crate) fn is_revive_topic(topic: &str) -> bool {
+pub fn is_revive_topic(topic: &str) -> bool {
     topic.starts_with("rmq_sys_REVIVE_LOG_")
 }
 
@@ -35,7 +34,7 @@ pub struct Tables {
 
 impl Tables {
     /// Returns the offset of a consumer group in a queue.
-    pub(crate) fn offset(&self, topic: &str, group: &str, queue: i32) -> Option<i64> {
+    pub fn offset(&self, topic: &str, group: &str, queue: i32) -> Option<i64> {
         let queues = self.offsets.offset_table.get(&format!("{topic}@{group}"))?;
         queues.get(&queue).copied()
     }
@@ -56,7 +55,7 @@ impl Tables {
     }
 
     /// Returns the next offset to deliver in a queue of the schedule topic.
-    pub(crate) fn delay_offset(&self, queue: i32) -> i64 {
+    pub fn delay_offset(&self, queue: i32) -> i64 {
         let levels = &self.delay_offsets.offset_table;
         levels.get(&queue.saturating_add(1)).copied().unwrap_or(0)
     }

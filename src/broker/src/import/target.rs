@@ -3,21 +3,21 @@
 //! The import appends ordinary log entries and applies each of them to a real state machine. That
 //! confirms the offset of every message, and leaves the indexes and checkpoints for a quick start.
 
+use quorumlog_config::{BrokerRole, Config, MembershipConfig};
+use quorumlog_protocol::message::NewRecord;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::NewLog;
 use quorumlog_raft::{RaftConfig, StateMachine};
+use quorumlog_store::format::entry::decode_outcomes;
+use quorumlog_store::space::{BYTES_PER_MESSAGE, Demand};
+use quorumlog_store::{
+    Command, CommandOutcome, Deduplication, EntryBuilder, Machine, Store, StoreError, WriteOutcome,
+    trim_position,
+};
 use tokio::runtime::{Builder, Runtime};
 
 use super::error::{Findings, ImportError};
 use super::report::{Progress, QueueReport};
-use crate::config::{BrokerRole, Config, MembershipConfig};
-use crate::protocol::message::NewRecord;
-use crate::store::format::entry::decode_outcomes;
-use crate::store::space::{BYTES_PER_MESSAGE, Demand};
-use crate::store::{
-    Command, CommandOutcome, Deduplication, EntryBuilder, Machine, Store, StoreError, WriteOutcome,
-    trim_position,
-};
 
 /// The payload size at which an entry is complete, in bytes.
 const ENTRY_BYTES: usize = 256 << 10;

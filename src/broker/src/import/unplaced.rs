@@ -9,11 +9,12 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_protocol::message::{Record, SYS_FLAG_PREPARED};
+
 use super::error::Findings;
 use super::pending::is_tracked;
 use super::report::RecordCounts;
 use super::tables::TopicTable;
-use crate::protocol::message::{Record, SYS_FLAG_PREPARED};
 
 /// The most topics that are named for deleted records, and for lost records.
 const NAMED_TOPICS_MAX: usize = 100;

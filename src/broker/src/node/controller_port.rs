@@ -11,17 +11,17 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
+use quorumlog_api::{Listener, Principal};
+use quorumlog_config::Config;
+use quorumlog_protocol::codes::request::CONTROLLER_GET_METADATA_INFO;
+use quorumlog_protocol::frame::{Frame, Reply};
 use quorumlog_raft::env::{Env, Net, PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::oneshot;
 
-use crate::api::{Listener, Principal};
-use crate::broker::Node;
-use crate::broker::status::witness::Witness;
 use crate::cluster::router::Router;
-use crate::config::Config;
-use crate::protocol::codes::request::CONTROLLER_GET_METADATA_INFO;
-use crate::protocol::frame::{Frame, Reply};
+use crate::handlers::Node;
+use crate::handlers::status::witness::Witness;
 use crate::server::remoting::{Arrival, FrameOrigin, dispatch};
 use crate::server::witness::describe_controller;
 

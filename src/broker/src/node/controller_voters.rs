@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_config::{CONTROLLERS_FILE, Config, assign_voters, controller_voters};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::{
     base_name, forget_identity, identity_in, is_blank, is_rehearsal, supersedes,
@@ -34,7 +35,6 @@ use tokio::time::sleep;
 
 use super::data_dir::{exists, read_text, write_text};
 use super::error::StartError;
-use crate::config::{CONTROLLERS_FILE, Config, assign_voters, controller_voters};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(500);
@@ -224,9 +224,9 @@ pub(super) async fn follow(config: Config, group: Group, conflict: Arc<Notify>) 
 mod tests {
     use quorumlog_raft::env::faulty::FaultyFiles;
     use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_store::read_file;
 
     use super::*;
-    use crate::store::read_file;
 
     #[test]
     fn the_file_of_the_voters_is_frozen() {

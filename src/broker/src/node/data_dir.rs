@@ -4,9 +4,9 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use quorumlog_raft::env::{Files, is_full};
+use quorumlog_store::{read_file, replace_file};
 
 use super::error::StartError;
-use crate::store::{read_file, replace_file};
 
 /// Creates the data directory, and checks that it is usable.
 pub(super) fn prepare(files: &dyn Files, dir: &Path) -> Result<(), StartError> {

@@ -114,7 +114,7 @@ pub enum StartError {
 pub enum ReloadError {
     /// The file describes another node or another mode.
     #[error(transparent)]
-    Identity(#[from] crate::config::NeedsRestart),
+    Identity(#[from] quorumlog_config::NeedsRestart),
     /// Raft rejects the new peers.
     #[error("dLegerPeers: {0}")]
     Peers(#[from] quorumlog_raft::group::PeerListError),

@@ -7,16 +7,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quorumlog_api::Listener;
+use quorumlog_config::Config;
 use quorumlog_raft::env::Ports;
 use quorumlog_raft::tasks::Tasks;
 use tokio::sync::watch;
 
 use super::error::StartError;
-use crate::api::Listener;
-use crate::broker::Node;
-use crate::broker::status::witness::Witness;
 use crate::cluster::router::Router;
-use crate::config::Config;
+use crate::handlers::Node;
+use crate::handlers::status::witness::Witness;
 use crate::server::gateway::Gateway;
 use crate::server::grpc;
 use crate::server::listener::{self, BoundPort, ListenError};

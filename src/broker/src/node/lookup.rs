@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_config::Config;
+use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{Process, Registered, Roster, RosterSource};
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use crate::broker::IDENTIFY;
-use crate::broker::naming::{ALLOWS_PARTIAL, WAS_REPLICATED};
 use crate::client::{ClientError, ClusterInfo, Connection, Connector, Request};
-use crate::config::Config;
-use crate::protocol::codes::request as code;
+use crate::handlers::IDENTIFY;
+use crate::handlers::naming::{ALLOWS_PARTIAL, WAS_REPLICATED};
 
 /// Timeout of each connect and request. It bounds the delay that a dead server adds to a lookup.
 const TIMEOUT: Duration = Duration::from_secs(1);

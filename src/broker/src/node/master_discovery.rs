@@ -13,6 +13,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_config::Config;
+use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{Process, Roster};
 use quorumlog_raft::{Group, NodeId, Role};
@@ -20,10 +22,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::error::StartError;
 use super::lookup::Lookup;
-use crate::broker::{Node, exchange};
 use crate::client::{ClientError, Connector, Request};
-use crate::config::Config;
-use crate::protocol::codes::request as code;
+use crate::handlers::{Node, exchange};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between the lookups of a running node.

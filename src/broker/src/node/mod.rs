@@ -34,10 +34,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorumlog_config::Config;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{OnFatal, StartRole, exit_process};
 use quorumlog_raft::tasks::Tasks;
 use quorumlog_raft::{Group, Level, LogReader, RaftConfig, StateMachine};
+use quorumlog_store::{Machine, Store};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -46,13 +48,11 @@ pub use self::error::{ReloadError, StartError};
 use self::listeners::BoundPorts;
 use self::raft_config::raft_config;
 use self::role::RoleFiles;
-use crate::broker::Node;
-use crate::broker::context::long_poll::LongPolls;
-use crate::broker::status::witness::{Witness, WitnessSlot};
 use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
-use crate::config::Config;
-use crate::store::{Machine, Store};
+use crate::handlers::Node;
+use crate::handlers::context::long_poll::LongPolls;
+use crate::handlers::status::witness::{Witness, WitnessSlot};
 use crate::tls::{SecureNet, TlsError};
 
 /// Time limit of [`RunningNode::shutdown`].
@@ -196,7 +196,7 @@ async fn assemble(
     }
 
     voter_list::record(&config, &group, &tasks);
-    let router = crate::broker::start(config, group, store, long_polls, &tasks);
+    let router = crate::handlers::start(config, group, store, long_polls, &tasks);
     slot.set(&router);
     if let Some(port) = controller_port {
         port.router.get_or_init(|| Arc::downgrade(&router));

@@ -1,10 +1,9 @@
 //! Conversion of the broker's configuration into Raft's.
 
+use quorumlog_config::Config;
 use quorumlog_raft::RaftConfig;
 use quorumlog_raft::group::{FlushMode, Timers};
-
-use crate::config::Config;
-use crate::store::{begin_epoch_payload, trim_position};
+use quorumlog_store::{begin_epoch_payload, trim_position};
 
 /// The largest cache of a witness. Without consumers, it needs only the entries in flight.
 const WITNESS_CACHE_BYTES: usize = 2 << 20;

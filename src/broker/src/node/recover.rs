@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chrono::DateTime;
+use quorumlog_config::{BrokerRole, CONTROLLERS_FILE, Config, MembershipConfig};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::env::HANDSHAKE_FAILED;
 use quorumlog_raft::log::identity_in;
 use quorumlog_raft::offline::{self, Contents, OfflineError, OnProgress, Purpose, Sources};
 use quorumlog_raft::{LogReader, is_remote};
+use quorumlog_store::format::describe::{Described, describe};
+use quorumlog_store::salvage::SalvageError;
+use quorumlog_store::space::SpaceError;
+use quorumlog_store::{Command, EntryBuilder, PlacementChange, QueueEnd, StoreError, queue_ends};
 use tokio::time::timeout;
 
 use super::lookup::Lookup;
 use super::raft_config::raft_config;
 use super::role::RoleFiles;
-use crate::config::{BrokerRole, CONTROLLERS_FILE, Config, MembershipConfig};
-use crate::store::format::describe::{Described, describe};
-use crate::store::salvage::SalvageError;
-use crate::store::space::SpaceError;
-use crate::store::{Command, EntryBuilder, PlacementChange, QueueEnd, StoreError, queue_ends};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::Role;
 use quorumlog_raft::tasks::Spawner;
 use serde_json::json;
@@ -14,15 +15,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::lookup::version_request;
-use crate::broker::Node;
-use crate::broker::naming::{
+use crate::client::{ClientError, Connection, Connector, Request};
+use crate::cluster::wait_for_change;
+use crate::handlers::Node;
+use crate::handlers::naming::{
     ALL_TOPICS, BrokerName, CLAIM, CLAIM_INTERVAL, CONFLICT, GROUP_ADDRESS, IS_QUORUMLOG, LISTED,
     LOST_MAJORITY, MEMBERSHIP, NameClaim, Registration, ServerKind, TOPICS_BEFORE, TOPICS_FROM,
     registration,
 };
-use crate::client::{ClientError, Connection, Connector, Request};
-use crate::cluster::wait_for_change;
-use crate::protocol::codes::request as code;
 
 /// Interval at which an unchanged registration is sent again, as in RocketMQ.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);

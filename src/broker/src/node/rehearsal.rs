@@ -1,6 +1,6 @@
 //! The rules that keep a rehearsal away from the clients of the original group.
 
-use crate::config::Config;
+use quorumlog_config::Config;
 
 /// A setting through which a rehearsal could reach the original group or its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

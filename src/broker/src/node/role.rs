@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_config::{BrokerRole, Config, Copies, MembershipConfig, controller_voters};
 use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::group::{MasterClaim, StartRole};
 use quorumlog_raft::log::identity_in;
@@ -27,7 +28,6 @@ use quorumlog_raft::{Group, is_remote};
 use super::data_dir::{exists, read_text, remove, write_text};
 use super::error::StartError;
 use super::master_discovery;
-use crate::config::{BrokerRole, Config, Copies, MembershipConfig, controller_voters};
 
 /// Name of the file that contains `master` or `slave`: the last role that the broker has
 /// assumed.

@@ -1,21 +1,21 @@
 //! Creation of a new group from damaged data directories and backups.
 //!
-//! [`crate::store::salvage`] selects the data. This module checks the node and writes its
+//! [`quorumlog_store::salvage`] selects the data. This module checks the node and writes its
 //! directory.
 
 use std::path::{Path, PathBuf};
 
+use quorumlog_config::{BrokerRole, Config, MembershipConfig};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::base_name;
 use quorumlog_raft::offline::{DamagedLog, NewLog, OfflineError};
+use quorumlog_store::salvage::{Plan, Report, RewriteStep, SalvageError};
+use quorumlog_store::space::{BYTES_PER_MESSAGE, Demand};
 
 use super::raft_config::raft_config;
 use super::recover::{RecoverError, check_role, check_unregistered, forget_old_group};
-use crate::config::{BrokerRole, Config, MembershipConfig};
 use crate::import::target::{Sink, Target, new_group};
 use crate::import::{ImportError, Progress};
-use crate::store::salvage::{Plan, Report, RewriteStep, SalvageError};
-use crate::store::space::{BYTES_PER_MESSAGE, Demand};
 
 /// A salvage that has been checked but not executed. It holds the locks of its sources.
 pub struct Salvage {

@@ -7,12 +7,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorumlog_config::{Config, check_address};
 use quorumlog_raft::Group;
 use quorumlog_raft::env::Files;
 use quorumlog_raft::log::AddressList;
 use quorumlog_raft::tasks::Tasks;
-
-use crate::config::{Config, check_address};
 
 /// Returns the voters that the file names. In master/slave mode, it names only this broker.
 fn configured(config: &Config) -> BTreeSet<String> {

@@ -10,12 +10,12 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
+use quorumlog_api::limits::LogRateLimit;
+use quorumlog_api::{Cause, Outcome};
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::frame::Frame;
 
-use crate::api::{Cause, Outcome};
 use crate::cluster::endpoint::authorizer::{Authorizer, Knowledge};
-use crate::limits::LogRateLimit;
-use crate::protocol::codes::request as code;
-use crate::protocol::frame::Frame;
 
 /// The largest body that is parsed for a rejected request, whose sender may lack rights.
 const REJECTED_BODY_BYTES_MAX: usize = 4096;

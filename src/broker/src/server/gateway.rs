@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::{Admission, Limits};
+use quorumlog_config::{Access, Config};
 use tokio::sync::watch;
 
-use crate::config::{Access, Config};
-use crate::limits::{Admission, Limits};
 use crate::tls::Acceptor;
 
 /// The rules under which the client ports accept and keep connections.

@@ -4,6 +4,8 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use futures_util::FutureExt;
+use quorumlog_api::limits::{Admission, LogRateLimit};
+use quorumlog_api::{Principal, next_id};
 use quorumlog_raft::env::ClientSocket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::{Instant, timeout_at};
@@ -11,8 +13,6 @@ use tokio::time::{Instant, timeout_at};
 use super::gateway::Gateway;
 use super::probe;
 use super::proxy::read_header;
-use crate::api::{Principal, next_id};
-use crate::limits::{Admission, LogRateLimit};
 use crate::tls::{Accepted, Acceptor, Transport};
 
 /// The size of the buffer for the first bytes of a connection. Larger reads bypass the buffer.
@@ -37,7 +37,7 @@ pub(crate) struct Identity {
     pub id: u64,
     pub peer: SocketAddr,
     pub principal: Principal,
-    /// See [`Caller::is_peer`](crate::api::Caller::is_peer).
+    /// See [`Caller::is_peer`](quorumlog_api::Caller::is_peer).
     pub is_peer: bool,
 }
 
@@ -188,9 +188,10 @@ pub(crate) fn identified(
 mod tests {
     use std::sync::Arc;
 
+    use quorumlog_api::limits::Limits;
+    use quorumlog_config::Config;
+
     use super::*;
-    use crate::config::Config;
-    use crate::limits::Limits;
 
     #[tokio::test]
     async fn a_load_balancer_without_a_client_address_gets_no_admin_rights() {

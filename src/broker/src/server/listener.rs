@@ -7,6 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorumlog_api::limits::{Admission, ClaimedIdentity, LogRateLimit, machine_memory_bytes};
+use quorumlog_api::{Listener, RequestKind};
+use quorumlog_config::LimitsConfig;
+use quorumlog_protocol::frame::Frame;
 use quorumlog_raft::env::{self, ClientListener, ClientSocket, Ports};
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{Resource, getrlimit};
@@ -18,13 +22,9 @@ use super::remoting::client::{Client, ReplySlot};
 use super::remoting::connection::run_connection;
 use super::remoting::read::Handler;
 use super::remoting::{Arrival, claim, dispatch};
-use crate::api::{Listener, RequestKind};
-use crate::broker::Node;
-use crate::broker::connection_closed;
 use crate::cluster::router::Router;
-use crate::config::LimitsConfig;
-use crate::limits::{Admission, ClaimedIdentity, LogRateLimit, machine_memory_bytes};
-use crate::protocol::frame::Frame;
+use crate::handlers::Node;
+use crate::handlers::connection_closed;
 
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of file descriptors that clients may not use. A quarter of the process limit

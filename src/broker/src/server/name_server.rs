@@ -6,6 +6,10 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use quorumlog_api::limits::Limits;
+use quorumlog_api::{Listener, Login, Outcome, RequestKind};
+use quorumlog_config::NameServerConfig;
+use quorumlog_protocol::frame::{Frame, Reply};
 use quorumlog_raft::env::ClientListener;
 use tokio::time::Instant;
 
@@ -15,15 +19,11 @@ use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::read;
 use super::remoting::{Arrival, Encoder, FrameOrigin};
-use crate::api::{Listener, Login, Outcome, RequestKind};
-use crate::broker::naming::{NameServer, Standalone, common_endpoints, expire_brokers};
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::{Audience, Endpoints, Handler, Prepared};
 use crate::cluster::request::Request;
 use crate::cluster::router::pauses::Pauses;
-use crate::config::NameServerConfig;
-use crate::limits::Limits;
-use crate::protocol::frame::{Frame, Reply};
+use crate::handlers::naming::{NameServer, Standalone, common_endpoints, expire_brokers};
 use crate::tls::{Acceptor, TlsError};
 
 /// The state and the request table of a name server.
@@ -129,12 +129,12 @@ impl read::Handler for Service {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use quorumlog_protocol::codes::{request as code, response};
+    use quorumlog_protocol::frame::encode_request;
+    use quorumlog_protocol::header::SentExt;
 
     use super::*;
 
-    use crate::protocol::codes::{request as code, response};
-    use crate::protocol::frame::encode_request;
-    use crate::protocol::header::SentExt;
     use crate::server::handshake::identified;
     use crate::server::remoting::kind_of;
 

@@ -5,6 +5,10 @@
 
 use std::sync::Arc;
 
+use quorumlog_api::limits::ClaimedIdentity;
+use quorumlog_api::{Cause, ClientResponse, Principal};
+use quorumlog_protocol::codes::request::GET_BROKER_RUNTIME_INFO;
+use quorumlog_protocol::frame::{Frame, Reply};
 use quorumlog_raft::env::ClientListener;
 use quorumlog_raft::tasks::Spawner;
 
@@ -13,13 +17,9 @@ use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::read::Handler;
 use super::remoting::{Arrival, Encoder};
-use crate::api::{Cause, ClientResponse, Principal};
-use crate::broker::controller_metadata;
-use crate::broker::status::report;
-use crate::broker::status::witness::Witness;
-use crate::limits::ClaimedIdentity;
-use crate::protocol::codes::request::GET_BROKER_RUNTIME_INFO;
-use crate::protocol::frame::{Frame, Reply};
+use crate::handlers::controller_metadata;
+use crate::handlers::status::report;
+use crate::handlers::status::witness::Witness;
 
 pub(super) const NO_USERS: &str = "this node is a witness, and has no users. Use a data node";
 pub(super) const NO_CLIENTS: &str = "this node is a witness, and serves no client. Use a data node";

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::RwLock;
+use quorumlog_config::{SecurityConfig, ServerTlsConfig, TlsMode};
 use quorumlog_raft::env::PeerStream;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -22,7 +23,6 @@ use super::cluster::{ClusterSecret, PROTOCOL};
 use super::files::{self, HANDSHAKE_BYTE, TlsError};
 use super::issuer::generate_key;
 use super::provider::provider;
-use crate::config::{SecurityConfig, ServerTlsConfig, TlsMode};
 
 /// Netty's default, which RocketMQ uses. It includes the wait behind other handshakes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -289,8 +289,9 @@ fn self_signed() -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_config::ClientTlsConfig;
+
     use super::*;
-    use crate::config::ClientTlsConfig;
     use crate::tls::client;
 
     #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorumlog_config::ClientTlsConfig;
 use quorumlog_raft::env::PeerStream;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
@@ -15,7 +16,6 @@ use tokio_rustls::TlsConnector;
 
 use super::files::{self, TlsError};
 use super::provider::provider;
-use crate::config::ClientTlsConfig;
 
 /// Reads the files of a client's TLS settings. Blocks.
 ///

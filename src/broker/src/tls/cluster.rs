@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quorumlog_config::SecretConfig;
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -28,7 +29,6 @@ use rustls::{
 
 use super::files::{self, TlsError};
 use super::provider::provider;
-use crate::config::SecretConfig;
 
 /// The application protocol (ALPN) of a link.
 pub(super) const PROTOCOL: &[u8] = b"quorumlog-cluster/1";

@@ -6,13 +6,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use pkcs8::der::{Decode, Encode};
 use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
+use quorumlog_config::IdentityFiles;
 use rustls::RootCertStore;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
-
-use crate::config::IdentityFiles;
 
 /// The first byte of a TLS connection: the record type of a handshake.
 pub(super) const HANDSHAKE_BYTE: u8 = 0x16;

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quorumlog_api::limits::LogRateLimit;
+use quorumlog_config::SecurityConfig;
 use quorumlog_raft::env::{HANDSHAKE_FAILED, Net, PeerListener, PeerStream, Trust};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -12,8 +14,6 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::client::{connect, connector};
 use super::cluster::ClusterSecret;
 use super::files::{HANDSHAKE_BYTE, TlsError};
-use crate::config::SecurityConfig;
-use crate::limits::LogRateLimit;
 
 static LINES: LogRateLimit = LogRateLimit::new();
 

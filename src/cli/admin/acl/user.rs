@@ -3,6 +3,12 @@
 //! A password is generated or read from standard input. It is never an argument, because other
 //! users of the machine can read arguments.
 
+use quorumlog_broker::client::Request;
+use quorumlog_broker::tls::generate_secret;
+use quorumlog_protocol::access::wire::UserInfo;
+use quorumlog_protocol::access::{Secret, password};
+use quorumlog_protocol::body;
+use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -11,12 +17,6 @@ use crate::CliError;
 use crate::admin::broker::Broker;
 use crate::admin::cluster::{Cluster, Common, PerGroup};
 use crate::args::Confirm;
-use quorumlog::access::wire::UserInfo;
-use quorumlog::access::{Secret, password};
-use quorumlog::client::Request;
-use quorumlog::protocol::body;
-use quorumlog::protocol::codes::request as code;
-use quorumlog::tls::generate_secret;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum UserCommand {

@@ -1,13 +1,13 @@
 //! `quorumlog retention` and `quorumlog replica`: remove expired messages and lost replicas.
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::codes::request as code;
 use serde_json::json;
 
 use super::settings::BrokerSettings;
 use crate::CliError;
 use crate::admin::cluster::Common;
 use crate::args::Confirm;
-use quorumlog::client::Request;
-use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum RetentionCommand {

@@ -1,13 +1,13 @@
 //! `quorumlog migrate`: moves the traffic of a running RocketMQ broker group to a quorumlog group
 //! under the same name servers.
 
+use quorumlog_migration::{AccountsSummary, Backlog, Context, Migration, observe_once};
 use serde::Serialize;
 use serde_json::json;
 
 use super::procedure::{self, Options, Servers, SpreadArgs, WatchArgs, perform};
 use crate::CliError;
 use crate::args::Confirm;
-use quorumlog::migration::{AccountsSummary, Backlog, Context, Migration, observe_once};
 
 const SEND_BACK_WARNING: &str = "WARNING: a draining broker refuses send-backs. Go clients up to \
                                  v2.1.2 and old C++ clients ignore that, and lose the messages \

@@ -1,17 +1,17 @@
-//! The options and the output that the commands of [`quorumlog::migration`] share.
+//! The options and the output that the commands of [`quorumlog_migration`] share.
 
 use std::time::Duration;
 
+use quorumlog_migration::{
+    AccountOptions, Backlog, Context, DrainReport, Event, MoveError, Preview,
+};
+use quorumlog_protocol::remarks::RemarkCause;
 use serde::Serialize;
 
 use crate::admin::broker::REQUEST_TIMEOUT;
 use crate::admin::output::{self, counted, to_json};
 use crate::args::{Format, duration};
 use crate::{CliError, client};
-use quorumlog::migration::{
-    AccountOptions, Backlog, Context, DrainReport, Event, MoveError, Preview,
-};
-use quorumlog::protocol::remarks::RemarkCause;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Servers {

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_broker::client::Request;
+use quorumlog_config::live::{OVERRIDDEN, Values, as_properties, check_changes};
+use quorumlog_config::raw_properties;
+use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 use serde_json::json;
 
@@ -9,10 +13,6 @@ use crate::CliError;
 use crate::admin::broker::Broker;
 use crate::admin::cluster::{Cluster, Common, PerGroup};
 use crate::args::{Confirm, Setting};
-use quorumlog::client::Request;
-use quorumlog::config::live::{OVERRIDDEN, Values, as_properties, check_changes};
-use quorumlog::config::raw_properties;
-use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum SettingsCommand {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::CliError;
 use crate::admin::broker::Broker;
 use crate::admin::cluster::Common;
-use quorumlog::client::Request;
-use quorumlog::protocol::codes::request as code;
 
 /// The producer group that every Java client registers for its own use.
 const INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";

@@ -1,13 +1,13 @@
 //! The part of `quorumlog group lag` that shows the unread messages that retention has deleted.
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::body::stats::DeletedUnread;
+use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 
 use crate::CliError;
 use crate::admin::cluster::{Cluster, InGroup};
 use crate::admin::output::counted;
-use quorumlog::client::Request;
-use quorumlog::protocol::body::stats::DeletedUnread;
-use quorumlog::protocol::codes::request as code;
 
 /// The losses of a consumer group in both output formats.
 pub(super) struct Losses {

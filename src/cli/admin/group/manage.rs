@@ -1,5 +1,10 @@
 //! The `quorumlog group` commands that create, show, update and delete a consumer group.
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::attributes::{self, PRIORITY_FACTOR, Scope, has_effect};
+use quorumlog_protocol::body::groups::GroupSettings;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::names;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -8,11 +13,6 @@ use crate::admin::broker::{Broker, lag, messages, no_such_topic};
 use crate::admin::cluster::{Cluster, Common, PerGroup};
 use crate::admin::output::{NO_EFFECT, counted};
 use crate::args::{Confirm, Setting};
-use quorumlog::client::Request;
-use quorumlog::protocol::attributes::{self, PRIORITY_FACTOR, Scope, has_effect};
-use quorumlog::protocol::body::groups::GroupSettings;
-use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::names;
 
 /// RocketMQ's `SubscriptionGroupConfig`, without the members in [`NOT_SETTINGS`], and with the
 /// attributes that have an effect.

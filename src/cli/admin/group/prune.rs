@@ -4,6 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::names;
 use serde_json::{Value, json};
 
 use super::manage::delete_at;
@@ -12,9 +15,6 @@ use crate::admin::broker::{Broker, messages};
 use crate::admin::cluster::Cluster;
 use crate::admin::output::counted;
 use crate::args::Confirm;
-use quorumlog::client::Request;
-use quorumlog::protocol::codes::{request as code, response};
-use quorumlog::protocol::names;
 
 /// Returns each group, and whether it has the settings of an automatically created group.
 fn groups_of(broker: &Broker) -> Result<BTreeMap<String, bool>, CliError> {

@@ -6,6 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::body::MessageQueue;
+use quorumlog_protocol::body::stats::{Progress, QueueEnds};
+use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 use serde_json::json;
 
@@ -16,10 +20,6 @@ use crate::admin::cluster::{Cluster, InGroup};
 use crate::admin::output::counted;
 use crate::args::Confirm;
 use crate::client::ServerArgs;
-use quorumlog::client::Request;
-use quorumlog::protocol::body::MessageQueue;
-use quorumlog::protocol::body::stats::{Progress, QueueEnds};
-use quorumlog::protocol::codes::request as code;
 
 /// The position to which a group is reset.
 pub(super) enum Target {

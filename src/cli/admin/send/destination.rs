@@ -2,6 +2,9 @@
 
 use std::time::Instant;
 
+use quorumlog_api::AckStatus;
+use quorumlog_broker::client::{NewMessage, SendError};
+use quorumlog_protocol::message::property;
 use serde::Serialize;
 use serde_json::json;
 
@@ -9,9 +12,6 @@ use super::input::SendArgs;
 use crate::CliError;
 use crate::admin::broker::{Broker, CONNECT_TIMEOUT};
 use crate::admin::output;
-use quorumlog::api::AckStatus;
-use quorumlog::client::{NewMessage, SendError};
-use quorumlog::protocol::message::property;
 
 pub(super) const PRODUCER_GROUP: &str = "quorumlog_send";
 

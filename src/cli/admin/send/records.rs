@@ -5,16 +5,17 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_broker::client::NewMessage;
+use quorumlog_protocol::message::{
+    JsonRecord, SYS_FLAG_PREPARED, SYS_FLAG_TRANSACTION_MASK, property,
+};
+use quorumlog_protocol::names::{self, SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+
 use super::destination::{Destination, PRODUCER_GROUP};
 use super::input::{SendArgs, lines};
 use crate::CliError;
 use crate::admin::broker::{Broker, CONNECT_TIMEOUT, no_such_topic};
 use crate::client::only_group;
-use quorumlog::client::NewMessage;
-use quorumlog::protocol::message::{
-    JsonRecord, SYS_FLAG_PREPARED, SYS_FLAG_TRANSACTION_MASK, property,
-};
-use quorumlog::protocol::names::{self, SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 
 /// The outcomes of the records so far.
 #[derive(Default)]

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorumlog_broker::client::Request;
+use quorumlog_migration::differences::{Comparison, Difference};
+use quorumlog_protocol::codes::request as code;
+
 use crate::admin::output::counted;
 use crate::client::{self, concurrently};
-use quorumlog::client::Request;
-use quorumlog::migration::differences::{Comparison, Difference};
-use quorumlog::protocol::codes::request as code;
 
 /// The timeout for a table, which can have several MiB.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_api::reasons;
+use quorumlog_broker::handlers::status::health::Health;
 use quorumlog_raft::log::{base_name, is_rehearsal, supersedes};
 
 use super::nodes::{NodeStatus, best_informed, reports};
-use quorumlog::api::reasons;
-use quorumlog::broker::status::health::Health;
 
 /// The nodes of earlier generations and of rehearsals, by the name of their Raft group.
 pub(super) type Others = BTreeMap<String, Vec<NodeStatus>>;
@@ -59,8 +59,9 @@ pub(super) fn amend(mut health: Health, latest: &str, others: &Others) -> Health
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_broker::handlers::status::health::{NodeReport, State};
+
     use super::*;
-    use quorumlog::broker::status::health::{NodeReport, State};
 
     fn node(group: &str, term: u64, appended: Option<u64>) -> NodeStatus {
         NodeStatus {

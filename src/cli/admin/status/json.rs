@@ -3,13 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_api::{Names, Reason};
+use quorumlog_broker::handlers::status::health::{
+    AddressReport, Member, NodeReport, Probe, Replica, Tail,
+};
+use quorumlog_migration::differences::Difference;
 use quorumlog_raft::Role;
 use serde::Serialize;
 
 use super::nodes::{NodeStatus, broker_id, role_name};
-use quorumlog::api::{Names, Reason};
-use quorumlog::broker::status::health::{AddressReport, Member, NodeReport, Probe, Replica, Tail};
-use quorumlog::migration::differences::Difference;
 
 /// One element of the array: a node, and the state of its broker group.
 #[derive(Serialize)]

@@ -4,12 +4,11 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
+use quorumlog_broker::client::ClientError;
+use quorumlog_broker::handlers::status::health::{Member, NodeReport};
+use quorumlog_config::standby_broker_id;
+use quorumlog_protocol::codes::response;
 use quorumlog_raft::Role;
-
-use quorumlog::broker::status::health::{Member, NodeReport};
-use quorumlog::client::ClientError;
-use quorumlog::config::standby_broker_id;
-use quorumlog::protocol::codes::response;
 
 use crate::client::{CREDENTIALS_HINT, RequestError, TLS_HINT};
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_broker::handlers::status::health::{Member, NodeReport, Replica};
+
 use super::nodes::{
     NodeStatus, best_informed, broker_id, leader, missing_witnesses, reports, role_name,
 };
 use crate::admin::output;
 use crate::table;
-use quorumlog::broker::status::health::{Member, NodeReport, Replica};
 
 /// The columns that describe a node's log.
 const LOG_COLUMNS: [&str; 6] = ["APPENDED", "DURABLE", "COMMITTED", "APPLIED", "END", "LAG"];

@@ -2,6 +2,12 @@
 //!
 //! RocketMQ's request replaces all settings, so an update reads them from each broker group first.
 
+use quorumlog_broker::client::Request;
+use quorumlog_protocol::attributes::{MESSAGE_TYPE, PRIORITY};
+use quorumlog_protocol::body::TopicSettings;
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::names::{AUTO_CREATE_TOPIC, QUEUES_MAX};
+use quorumlog_protocol::permission::PERM_READ_WRITE;
 use serde::Serialize;
 use serde_json::json;
 
@@ -9,12 +15,6 @@ use crate::CliError;
 use crate::admin::broker::{Broker, no_such_topic};
 use crate::admin::cluster::{Cluster, Common};
 use crate::args::Confirm;
-use quorumlog::client::Request;
-use quorumlog::protocol::attributes::{MESSAGE_TYPE, PRIORITY};
-use quorumlog::protocol::body::TopicSettings;
-use quorumlog::protocol::codes::request as code;
-use quorumlog::protocol::names::{AUTO_CREATE_TOPIC, QUEUES_MAX};
-use quorumlog::protocol::permission::PERM_READ_WRITE;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct MessageType {

@@ -11,12 +11,12 @@ use h2::{RecvStream, SendStream};
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Request};
 use prost::Message;
+use quorumlog_protocol::access::{Credentials, signature};
+use quorumlog_protocol::grpc::PATH_PREFIX;
 use quorumlog_raft::env::PeerStream;
 use tokio::task::JoinSet;
 
 use crate::client::Identity;
-use quorumlog::access::{Credentials, signature};
-use quorumlog::protocol::grpc::PATH_PREFIX;
 
 /// The flow control windows. They are large, so that they never delay a response.
 const WINDOW_BYTES: u32 = 64 << 20;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
+use quorumlog_broker::tls;
 use quorumlog_raft::env::PeerStream;
 use socket2::SockRef;
 use tokio::net::TcpStream;
@@ -23,7 +24,6 @@ use crate::bench::target::Target;
 use crate::bench::template::{Keys, Shape, Template};
 use crate::client::Identity;
 use crate::error::runtime;
-use quorumlog::tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit of the unsent bytes in a socket. By default, the kernel would accept megabytes of a

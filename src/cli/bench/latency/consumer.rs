@@ -8,6 +8,10 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use quorumlog_protocol::codes::{request, response};
+use quorumlog_protocol::frame::Frame;
+use quorumlog_protocol::header::Ext;
+use quorumlog_protocol::message::{Record, property, records};
 use quorumlog_raft::env::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -15,10 +19,6 @@ use super::ledger::Shared;
 use crate::bench::consume::{encode_signed, pull_fields, queue_fields};
 use crate::bench::target::Target;
 use crate::bench::template::{Keys, OPAQUE_BASE};
-use quorumlog::protocol::codes::{request, response};
-use quorumlog::protocol::frame::Frame;
-use quorumlog::protocol::header::Ext;
-use quorumlog::protocol::message::{Record, property, records};
 
 /// The maximum number of messages per response. It is the Java client's default.
 pub(super) const MESSAGES_MAX: usize = 32;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use quorumlog_broker::client::{ClientError, Connection, Pull, Request};
+use quorumlog_protocol::codes::request;
+
 use super::consumer::Consumer;
 use crate::CliError;
 use crate::bench::target::Target;
 use crate::bench::template::Keys;
 use crate::client::call_first;
-use quorumlog::client::{ClientError, Connection, Pull, Request};
-use quorumlog::protocol::codes::request;
 
 /// The timeout of a request. It is long, because the previous rate may have overloaded the broker.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::grpc::{self, ClientType, Code, Content, Resource, Status};
 use tokio::task::JoinSet;
 
 use super::channel::{Call, Channel};
@@ -17,8 +19,6 @@ use super::consumer::{Consumer, INVISIBLE_MS, LONG_POLL_MS, MESSAGES_MAX, PAUSE}
 use super::ledger::Shared;
 use super::pace::Pace;
 use crate::bench::template::Keys;
-use quorumlog::protocol::codes::response;
-use quorumlog::protocol::grpc::{self, ClientType, Code, Content, Resource, Status};
 
 /// The limits of one producer's open calls. HTTP/2 would queue further calls in this process.
 const SENDS_MAX: usize = 1024;

@@ -8,12 +8,12 @@ use std::time::Instant;
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
+use quorumlog_protocol::codes::response;
 use roaring::RoaringBitmap;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::schedule::Schedule;
 use crate::bench::template::OPAQUE_RANGE;
-use quorumlog::protocol::codes::response;
 
 /// The upper bound of the histograms, in microseconds. It exceeds the longest possible run.
 const LATENCY_US_MAX: u64 = 4 * 86_400 * 1_000_000;

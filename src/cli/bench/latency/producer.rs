@@ -80,7 +80,7 @@ mod tests {
     use std::time::Duration;
 
     use bytes::BytesMut;
-    use quorumlog::protocol::frame::{Frame, Reply};
+    use quorumlog_protocol::frame::{Frame, Reply};
     use tokio::io::DuplexStream;
 
     use super::*;

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use quorumlog_broker::handlers::placement::rules::{copies_without, may_stop};
+use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_protocol::codes::response;
+
 use super::error::ApplyError;
 use super::machines::{Change, Machines, Script};
 use super::step::{Action, Step};
 use super::survey::{Survey, Target, addresses, leader};
 use crate::args;
 use crate::deployment::files::HostFiles;
-use quorumlog::broker::placement::rules::{copies_without, may_stop};
-use quorumlog::broker::status::health::{GroupReport, State};
-use quorumlog::protocol::codes::response;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which a wait shows its reason.

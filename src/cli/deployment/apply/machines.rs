@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_config::live::Values;
+
 use crate::client::RequestError;
 use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles};
-use quorumlog::broker::status::health::GroupReport;
-use quorumlog::config::live::Values;
 
 /// A step of the script `install`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,6 +18,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
+use quorumlog_broker::client::Connector;
+use quorumlog_config::ClientConfig;
+
 use self::error::ApplyError;
 use self::execute::{Waits, execute};
 use self::machines::{Fact, Machines, Script};
@@ -33,8 +36,6 @@ use crate::args::Confirm;
 use crate::client::{Identity, connector};
 use crate::error::{CliError, CliResult};
 use crate::secure::{CA_CERTIFICATE, CLIENT};
-use quorumlog::client::Connector;
-use quorumlog::config::ClientConfig;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -223,7 +224,7 @@ fn connector_of_admin(folder: &Folder) -> Result<Connector, CliError> {
         tls: config
             .tls
             .as_ref()
-            .map(quorumlog::tls::connector)
+            .map(quorumlog_broker::tls::connector)
             .transpose()
             .map_err(CliError::of)?,
         ..Identity::default()

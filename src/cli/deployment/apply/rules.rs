@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_config::live::Values;
+use quorumlog_config::{BrokerRole, node_id, without_secrets};
+
 use super::error::ApplyError;
 use super::machines::{Fact, Host};
 use super::survey::{Survey, Target};
 use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF};
 use crate::deployment::nodes::Node;
-use quorumlog::config::live::Values;
-use quorumlog::config::{BrokerRole, node_id, without_secrets};
 
 const NAMES: &str = "broker-groups.md#add-a-group";
 const ADDRESSES: &str = "runbooks.md#move-nodes-to-new-addresses";

@@ -11,17 +11,17 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorumlog_broker::client::{ClientError, Connection, Connector, Request};
+use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_config::live::{OVERRIDDEN, Values};
+use quorumlog_config::raw_properties;
+use quorumlog_protocol::codes::request as code;
 use serde_json::json;
 
 use super::machines::{Change, Fact, Host, HostError, Machines, Script};
 use crate::client::{RequestError, call_with, group_report};
 use crate::deployment::draft::properties;
 use crate::deployment::files::{HostFiles, install_script};
-use quorumlog::broker::status::health::GroupReport;
-use quorumlog::client::{ClientError, Connection, Connector, Request};
-use quorumlog::config::live::{OVERRIDDEN, Values};
-use quorumlog::config::raw_properties;
-use quorumlog::protocol::codes::request as code;
 
 /// A silent machine ends its connection after 30 s.
 const OPTIONS: [&str; 4] = [

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_broker::handlers::status::health::NodeReport;
+use quorumlog_config::Config;
+use quorumlog_config::live::Values;
 use quorumlog_raft::NodeName;
 
 use super::machines::Script;
 use super::survey::Target;
 use crate::deployment::files::HostFiles;
-use quorumlog::broker::status::health::NodeReport;
-use quorumlog::config::Config;
-use quorumlog::config::live::Values;
 
 /// The part of a node's report that a reload changes.
 #[derive(Clone, Debug, PartialEq, Eq)]

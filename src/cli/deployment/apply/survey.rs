@@ -3,6 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
+use quorumlog_broker::tls::certificate_expiry;
+use quorumlog_config::live::Values;
+use quorumlog_config::node_id;
+
 use super::error::ApplyError;
 use super::machines::{Fact, FileOrigin, Host, HostError, Machines};
 use crate::deployment::checks::checked_groups;
@@ -11,10 +16,6 @@ use crate::deployment::draft::properties;
 use crate::deployment::files::{HostFiles, SERVER_CERTIFICATE, host_files};
 use crate::deployment::folder::{self, CERTIFICATE, FORMER_HOSTS, Folder};
 use crate::deployment::nodes::{Group, Node};
-use quorumlog::broker::status::health::{GroupReport, Member, NodeReport};
-use quorumlog::config::live::Values;
-use quorumlog::config::node_id;
-use quorumlog::tls::certificate_expiry;
 
 /// The host's file with the ids of all members that have left the group.
 pub(super) const RETIRED_IDS: &str = "retired-ids";

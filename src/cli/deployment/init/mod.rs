@@ -11,6 +11,10 @@ pub(super) mod tests;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorumlog_broker::tls::generate_secret;
+use quorumlog_config::live::{Values, as_properties};
+use quorumlog_config::{KeyError, TlsMode, check_public_key};
+
 pub(crate) use self::args::InitArgs;
 use super::checks::checked_groups;
 use super::description::{self, Description, GroupDescription, NodeDescription};
@@ -22,9 +26,6 @@ use super::nodes::{Group, Node};
 use crate::args::Setting;
 use crate::error::CliError;
 use crate::secure::{self, Content, SecureError};
-use quorumlog::config::live::{Values, as_properties};
-use quorumlog::config::{KeyError, TlsMode, check_public_key};
-use quorumlog::tls::generate_secret;
 
 const CLIENTS_WITHOUT_TLS: &str = "the group will reject clients without TLS: the remoting clients \
     for Go (v2.1.2), C++ and Node. If you use one, delete the new directory before you deploy, and \

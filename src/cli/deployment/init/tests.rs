@@ -5,14 +5,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use clap::Parser;
+use quorumlog_broker::tls::certificate_covers;
+use quorumlog_config::{ClientConfig, Config, TlsMode, raw_properties};
 use tempfile::TempDir;
 
 use super::args::InitArgs;
 use super::{ADMIN_MACHINES, CLIENTS_WITHOUT_TLS, Created, create};
 use crate::deployment::error::FolderError;
 use crate::deployment::template::Example;
-use quorumlog::config::{ClientConfig, Config, TlsMode, raw_properties};
-use quorumlog::tls::certificate_covers;
 
 pub const NEW: &str = "10.9.0.1 10.9.0.2 10.9.0.3 --group-address 10.9.0.77";
 pub const OLD: &str = "--from 1 --from 2 --from 3";

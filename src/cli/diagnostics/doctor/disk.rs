@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorumlog_broker::node::data_dir::holds_rocketmq;
+use quorumlog_config::Config;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::is_unrecovered;
 
 use super::finding::{Finding, Level};
 use crate::bench;
-use quorumlog::config::Config;
-use quorumlog::node::data_dir::holds_rocketmq;
 
 const SYNC_FOR: Duration = Duration::from_secs(1);
 

@@ -3,12 +3,12 @@
 use std::process::Command;
 
 use procfs::process::{LimitValue, Process};
+use quorumlog_api::limits::machine_memory_bytes;
+use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_broker::server::listener::descriptors_needed;
+use quorumlog_config::Config;
 
 use super::finding::{Finding, Level};
-use quorumlog::broker::status::health::GroupReport;
-use quorumlog::config::Config;
-use quorumlog::limits::machine_memory_bytes;
-use quorumlog::server::listener::descriptors_needed;
 
 /// The clock skew between nodes, in milliseconds, that triggers a warning. It exceeds the time
 /// needed to collect the node reports.

@@ -4,13 +4,14 @@ use std::io;
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
+use quorumlog_api::reasons;
+use quorumlog_broker::client::Connector;
+use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_broker::node::listeners::client_ports;
+use quorumlog_config::{AddressCheck, Config, node_id};
+
 use super::finding::{Finding, Level};
 use crate::client::{Identity, probe};
-use quorumlog::api::reasons;
-use quorumlog::broker::status::health::GroupReport;
-use quorumlog::client::Connector;
-use quorumlog::config::{AddressCheck, Config, node_id};
-use quorumlog::node::listeners::client_ports;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use quorumlog::config::{Config, TlsMode};
+use quorumlog_config::{Config, TlsMode};
 
 /// Returns each missing feature, with its consequence and its remedy.
 pub(super) fn gaps(config: &Config) -> Vec<&'static str> {

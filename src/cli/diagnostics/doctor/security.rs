@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use quorumlog_broker::tls::{Acceptor, SecureNet, certificate_covers, certificate_expiry};
+use quorumlog_config::{Config, TlsMode, password_files};
 use quorumlog_raft::env::{Env, HANDSHAKE_FAILED};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
@@ -14,8 +16,6 @@ use super::finding::{Finding, Level};
 use super::network::TIMEOUT;
 use crate::client::Identity;
 use crate::runtime;
-use quorumlog::config::{Config, TlsMode, password_files};
-use quorumlog::tls::{Acceptor, SecureNet, certificate_covers, certificate_expiry};
 
 const RENEW_WITHIN_DAYS: u64 = 14;
 

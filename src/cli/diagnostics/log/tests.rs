@@ -5,11 +5,12 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorumlog_broker::node::{self, StartOptions};
+use quorumlog_config::Config;
+use quorumlog_protocol::message::{NewRecord, property, push_property};
+use quorumlog_store::{Command, Deduplication, EntryBuilder, TopicConfig, WriteOutcome};
+
 use super::*;
-use quorumlog::config::Config;
-use quorumlog::node::{self, StartOptions};
-use quorumlog::protocol::message::{NewRecord, property, push_property};
-use quorumlog::store::{Command, Deduplication, EntryBuilder, TopicConfig, WriteOutcome};
 use quorumlog_raft::env::{Env, WriterMode, seeded_tokio};
 use tokio::sync::oneshot;
 

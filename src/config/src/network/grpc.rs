@@ -1,6 +1,6 @@
 //! Settings of the gRPC port.
 
-use crate::config::read::{ConfigError, Source};
+use crate::read::{ConfigError, Source};
 
 /// The settings of the gRPC service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct GrpcConfig {
     pub delay_max_ms: i64,
 }
 
-pub(in crate::config) fn read(source: &Source<'_>) -> Result<GrpcConfig, ConfigError> {
+pub(crate) fn read(source: &Source<'_>) -> Result<GrpcConfig, ConfigError> {
     Ok(GrpcConfig {
         port: source.number("grpcServerPort")?,
         is_required: source.value("grpcServerPort").is_some(),

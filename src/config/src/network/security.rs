@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quorumlog_protocol::access::{Credentials, Secret, Users, password};
 
 use super::security_dir;
 use super::tls::{self, ClientTlsConfig, ServerTlsConfig, TlsMode};
-use crate::access::{Credentials, Secret, Users, password};
-use crate::config::keys::{ACCESS_CLASSES, is_read, is_secret};
-use crate::config::properties::variables::Variables;
-use crate::config::read::{ConfigError, Source, read_file};
+use crate::keys::{ACCESS_CLASSES, is_read, is_secret};
+use crate::properties::variables::Variables;
+use crate::read::{ConfigError, Source, read_file};
 
 /// The security settings of a node or a name server. No file that they name has been read yet.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -100,7 +100,7 @@ impl ClientConfig {
     }
 }
 
-pub(in crate::config) fn read(
+pub(crate) fn read(
     source: &Source<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<SecurityConfig, ConfigError> {
@@ -169,7 +169,7 @@ pub fn password_files(file: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns whether `value` has the form of the secrets that `quorumlog secret` generates.
-pub(in crate::config) fn is_generated_secret(value: &str) -> bool {
+pub(crate) fn is_generated_secret(value: &str) -> bool {
     STANDARD.decode(value).is_ok_and(|bytes| bytes.len() == 32)
 }
 
@@ -253,7 +253,7 @@ impl SecurityConfig {
     }
 
     /// Rejects the settings of a slave or a learner that could not reach its master's client port.
-    pub(in crate::config) fn check_joining(&self, source: &Source<'_>) -> Result<(), ConfigError> {
+    pub(crate) fn check_joining(&self, source: &Source<'_>) -> Result<(), ConfigError> {
         if self.server_tls.mode == TlsMode::Enforcing && self.secret.is_none() {
             let problem = "a slave or a learner cannot join brokers that enforce TLS without a \
                            cluster secret";
@@ -266,17 +266,12 @@ impl SecurityConfig {
         Ok(())
     }
 
-    pub(in crate::config) fn requires_client_certificates(&self) -> bool {
+    pub(crate) fn requires_client_certificates(&self) -> bool {
         self.server_tls.mode == TlsMode::Enforcing && self.server_tls.requires_certificate
     }
 
     /// Returns the warnings for a node whose ports listen on other addresses than loopback.
-    pub(in crate::config) fn exposures(
-        &self,
-        clients: bool,
-        peers: bool,
-        web: bool,
-    ) -> Vec<String> {
+    pub(crate) fn exposures(&self, clients: bool, peers: bool, web: bool) -> Vec<String> {
         let enforces_tls = self.server_tls.mode == TlsMode::Enforcing;
         let is_open = !(self.auth.authenticates || self.requires_client_certificates());
         let warnings = [

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::config::read::{ConfigError, Source};
+use crate::read::{ConfigError, Source};
 
 const KEY: &str = "securityDir";
 /// The file with the cluster secret.
@@ -16,7 +16,7 @@ pub const PRIVATE_KEY: &str = "server.key";
 pub const ADMIN: &str = "admin.json";
 
 /// Sets the defaults of the cluster secret and of TLS.
-pub(in crate::config) fn imply_encryption(source: &mut Source<'_>) {
+pub(crate) fn imply_encryption(source: &mut Source<'_>) {
     let Some(dir) = source.value(KEY).map(str::to_string) else {
         return;
     };
@@ -33,7 +33,7 @@ pub(in crate::config) fn imply_encryption(source: &mut Source<'_>) {
 /// # Errors
 ///
 /// Fails if [`ADMIN`] exists and cannot be read.
-pub(in crate::config) fn imply_users(source: &mut Source<'_>) -> Result<(), ConfigError> {
+pub(crate) fn imply_users(source: &mut Source<'_>) -> Result<(), ConfigError> {
     let Some(file) = source.value(KEY).map(|dir| Path::new(dir).join(ADMIN)) else {
         return Ok(());
     };

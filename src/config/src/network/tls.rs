@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::access::Secret;
-use crate::config::keys;
-use crate::config::read::{ConfigError, Source, read_file};
+use quorumlog_protocol::access::Secret;
+
+use crate::keys;
+use crate::read::{ConfigError, Source, read_file};
 
 /// Whether clients use TLS (`tls.server.mode`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 use std::ffi::OsString;
 
 use super::Property;
-use crate::config::keys;
+use crate::keys;
 
 const PREFIX: &str = "QUORUMLOG_";
 /// The variables of the command-line tools and of the test harness, without the prefix.
@@ -23,7 +23,7 @@ const NOT_KEYS: [&str; 8] = [
 
 /// The environment variables that set configuration keys, sorted by name.
 #[derive(Clone, Default)]
-pub struct Variables(pub(in crate::config) Vec<Property>);
+pub struct Variables(pub(crate) Vec<Property>);
 
 impl Variables {
     /// Reads the environment of this process.
@@ -33,7 +33,7 @@ impl Variables {
 
     /// Selects the variables with the prefix. A variable that matches no key is kept, so that the
     /// parser can warn about it.
-    pub(in crate::config) fn of(all: impl IntoIterator<Item = (OsString, OsString)>) -> Variables {
+    pub(crate) fn of(all: impl IntoIterator<Item = (OsString, OsString)>) -> Variables {
         let property = |(name, value): (OsString, OsString)| {
             let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
             let rest = name.strip_prefix(PREFIX)?;

@@ -570,7 +570,7 @@ fn a_witness_must_be_one_of_at_least_three_voters() {
 
 #[test]
 fn the_example_files_load_without_a_warning() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../conf");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../conf");
     let load = |name: &str| {
         let config = Config::load(&dir.join(name), "", &|_: &Path| None).unwrap();
         assert_eq!(config.warnings, Vec::<String>::new(), "{name}");

@@ -5,13 +5,13 @@ use std::fmt::Write;
 use std::path::Path;
 
 use super::{GROUP, SINGLE};
-use crate::config::keys::{self, Agreement, DefaultValue, Key, Kind};
-use crate::config::{AckPolicy, Config};
+use crate::keys::{self, Agreement, DefaultValue, Key, Kind};
+use crate::{AckPolicy, Config};
 
 const INTRODUCTION: &str = "\
 # Configuration reference
 
-<!-- Generated from src/config/keys.rs. Do not edit: CONTRIBUTING.md explains how to regenerate. \
+<!-- Generated from src/config/src/keys.rs. Do not edit: CONTRIBUTING.md explains how to regenerate. \
                             -->
 
 A configuration file is a Java properties file in UTF-8, like RocketMQ's `broker.conf`. The
@@ -122,7 +122,7 @@ fn page() -> String {
 
 #[test]
 fn the_configuration_reference_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&path, page()).unwrap();
     }
@@ -179,7 +179,7 @@ fn derived_defaults_match_their_descriptions() {
 
 #[test]
 fn the_introduction_names_every_key_of_a_name_server() {
-    for key in crate::config::NameServerConfig::KEYS {
+    for key in crate::NameServerConfig::KEYS {
         assert!(INTRODUCTION.contains(&format!("`{key}`")), "{key}");
     }
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
-use crate::config::{Config, ConfigErrors, Variables, keys};
+use crate::{Config, ConfigErrors, Variables, keys};
 
 fn variables(lines: &str) -> Variables {
     let pairs = lines.split(' ').filter_map(|pair| pair.split_once('='));

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::access::wire::{AclInfo, PolicyInfo, UserInfo, policy_type};
-use crate::access::{
+use quorumlog_broker::import::BrokerConf;
+use quorumlog_protocol::access::wire::{AclInfo, PolicyInfo, UserInfo, policy_type};
+use quorumlog_protocol::access::{
     Change, ChangeError, Kind, Pattern, Policies, PolicyError, User, Users, password,
 };
-use crate::import::BrokerConf;
 
 pub(super) const AUTHENTICATION: &str = "authenticationEnabled";
 pub(super) const AUTHORIZATION: &str = "authorizationEnabled";

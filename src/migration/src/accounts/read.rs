@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_broker::client::{Connector, Request, Response};
+use quorumlog_protocol::access::plain;
+use quorumlog_protocol::access::wire::{self, AclInfo, UserInfo};
+use quorumlog_protocol::codes::request as code;
 use serde::de::DeserializeOwned;
 
 use super::decide::{ACL_1, AUTHENTICATION, AUTHORIZATION, Listed};
-use crate::access::plain;
-use crate::access::wire::{self, AclInfo, UserInfo};
-use crate::client::{Connector, Request, Response};
-use crate::migration::broker::Broker;
-use crate::migration::error::MoveError;
-use crate::protocol::codes::request as code;
+use crate::broker::Broker;
+use crate::error::MoveError;
 
 /// The request for the content of `plain_acl.yml`. quorumlog does not serve it.
 const GET_BROKER_CLUSTER_ACL_CONFIG: i32 = 54;

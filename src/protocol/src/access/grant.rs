@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use super::policy::{Actions, Kind};
 use super::users::User;
-use crate::protocol::names;
-use crate::protocol::remarks::NO_RIGHT;
+use crate::names;
+use crate::remarks::NO_RIGHT;
 
 /// A user lacks a right. The text follows RocketMQ's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::policy::{Actions, Entry, Kind, Pattern, Policies, PolicyType};
 use super::secret::Secret;
 use super::wire::UserInfo;
-use crate::protocol::names;
+use crate::names;
 
 /// The rights of an admin with listed permissions on all topics and groups. They read no message.
 const ADMIN_ACTIONS: Actions = Actions::CREATE.or(Actions::DELETE).or(Actions::LIST);

@@ -111,7 +111,7 @@ pub enum Kind {
     Namespace,
 }
 
-quorumlog_raft::tagged!(Kind { 0 => Cluster, 1 => Topic, 2 => Group, 3 => Namespace });
+quorumlog_tagged::tagged!(Kind { 0 => Cluster, 1 => Topic, 2 => Group, 3 => Namespace });
 
 /// The resources that an entry applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,7 +124,7 @@ pub enum Pattern {
     Exact(Kind, String),
 }
 
-quorumlog_raft::tagged!(Pattern { 0 => Any, 1 => Prefix(kind, prefix), 2 => Exact(kind, name) });
+quorumlog_tagged::tagged!(Pattern { 0 => Any, 1 => Prefix(kind, prefix), 2 => Exact(kind, name) });
 
 impl Pattern {
     /// Returns how specifically the pattern matches a resource, or `None` if it does not match.
@@ -225,7 +225,7 @@ pub enum PolicyType {
     Default,
 }
 
-quorumlog_raft::tagged!(PolicyType { 0 => Custom, 1 => Default });
+quorumlog_tagged::tagged!(PolicyType { 0 => Custom, 1 => Default });
 
 /// The entries of a user's policies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

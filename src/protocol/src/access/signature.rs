@@ -11,7 +11,7 @@ use sha1::Sha1;
 use smallvec::SmallVec;
 
 use super::secret::{Credentials, Secret};
-use crate::protocol::header::{Ext, SentExt};
+use crate::header::{Ext, SentExt};
 
 /// The header field with the user's name.
 pub const ACCESS_KEY: &str = "AccessKey";

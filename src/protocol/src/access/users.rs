@@ -70,7 +70,7 @@ pub enum Change {
     Initialize(Option<Secret>),
 }
 
-quorumlog_raft::tagged!(Change {
+quorumlog_tagged::tagged!(Change {
     0 => Create(fields),
     1 => Update(fields),
     2 => Delete,
@@ -108,7 +108,7 @@ pub enum ChangeError {
     Full,
 }
 
-quorumlog_raft::tagged!(ChangeError {
+quorumlog_tagged::tagged!(ChangeError {
     0 => Name,
     1 => Password,
     2 => Exists,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::read::{CONSUME_FROM, CONSUME_TYPES, MESSAGE_MODELS};
 use super::{ConsumerData, EXPRESSION_TAG, Subscription};
-use crate::protocol::message::tags_code;
+use crate::message::tags_code;
 
 /// One connected client.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,14 +5,17 @@ use serde::{Deserialize, Serialize};
 /// RocketMQ's `DeleteTopicListRequestBody`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct TopicDeletions {
+pub struct TopicDeletions {
+    /// The topics to delete.
     pub topic_list: Vec<String>,
 }
 
 /// RocketMQ's `DeleteSubscriptionGroupListRequestBody`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct GroupDeletions {
+pub struct GroupDeletions {
+    /// The consumer groups to delete.
     pub group_name_list: Vec<String>,
+    /// Whether the offsets of the groups are deleted too.
     pub clean_offset: bool,
 }

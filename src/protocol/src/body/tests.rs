@@ -190,7 +190,7 @@ fn lists_and_tables_match_rocketmq() {
 
 #[test]
 fn a_body_error_names_the_field() {
-    use crate::protocol::pop::{BatchAcks, QueryAssignment, SetRequestMode};
+    use crate::pop::{BatchAcks, QueryAssignment, SetRequestMode};
     let refused = [
         (
             from_json::<BatchAcks>("", br#"{"acks":[{"q":"x"}]}"#).err(),

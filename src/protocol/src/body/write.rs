@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{MessageQueue, RouteBroker, TopicRoute};
-use crate::protocol::names::FRONT;
+use crate::names::FRONT;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

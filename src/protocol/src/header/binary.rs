@@ -12,7 +12,7 @@ use super::{Ext, FIELDS_MAX, Header, HeaderError, Text};
 /// # Errors
 ///
 /// Returns the malformed field and its byte offset.
-pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, HeaderError> {
+pub(crate) fn read(bytes: Bytes) -> Result<Header, HeaderError> {
     let mut cursor = Cursor {
         bytes: &bytes,
         at: 0,

@@ -63,7 +63,8 @@ pub enum FieldError {
 const QUOTED_CHARS_MAX: usize = 64;
 
 impl FieldError {
-    pub(crate) fn unreadable(field: &'static str, wanted: &'static str, found: &str) -> FieldError {
+    /// Returns the error for a value that is not of the `wanted` type. A long value is shortened.
+    pub fn unreadable(field: &'static str, wanted: &'static str, found: &str) -> FieldError {
         FieldError::Unreadable {
             field,
             wanted,
@@ -118,7 +119,7 @@ impl Ext {
 
     /// Like [`Ext::iter`], but yields the names as bytes, which can be compared without UTF-8
     /// validation. A value is validated only when the caller reads it.
-    pub(crate) fn raw_fields(&self) -> impl Iterator<Item = (&[u8], FieldValue<'_>)> {
+    pub fn raw_fields(&self) -> impl Iterator<Item = (&[u8], FieldValue<'_>)> {
         self.fields.iter().map(|field| {
             let value = FieldValue {
                 ext: self,
@@ -217,13 +218,14 @@ impl Ext {
 
 /// A field value that has not been parsed yet.
 #[derive(Clone, Copy)]
-pub(crate) struct FieldValue<'a> {
+pub struct FieldValue<'a> {
     ext: &'a Ext,
     span: Span,
 }
 
 impl<'a> FieldValue<'a> {
-    pub(crate) fn text(self) -> &'a str {
+    /// Returns the value as text.
+    pub fn text(self) -> &'a str {
         self.ext.str_of(self.span)
     }
 
@@ -231,20 +233,35 @@ impl<'a> FieldValue<'a> {
         self.ext.bytes_of(self.span)
     }
 
-    pub(crate) fn i32(self, field: &'static str) -> Result<i32, FieldError> {
+    /// Parses the value as a decimal number.
+    ///
+    /// # Errors
+    ///
+    /// Fails, and names `field`, if the value is not a 32-bit integer.
+    pub fn i32(self, field: &'static str) -> Result<i32, FieldError> {
         plain_number(self.ext.bytes_of(self.span))
             .and_then(|number| i32::try_from(number).ok())
             .or_else(|| self.text().parse().ok())
             .ok_or_else(|| FieldError::unreadable(field, "32-bit integer", self.text()))
     }
 
-    pub(crate) fn i64(self, field: &'static str) -> Result<i64, FieldError> {
+    /// Parses the value as a decimal number.
+    ///
+    /// # Errors
+    ///
+    /// Fails, and names `field`, if the value is not a 64-bit integer.
+    pub fn i64(self, field: &'static str) -> Result<i64, FieldError> {
         plain_number(self.ext.bytes_of(self.span))
             .or_else(|| self.text().parse().ok())
             .ok_or_else(|| FieldError::unreadable(field, "64-bit integer", self.text()))
     }
 
-    pub(crate) fn bool(self, field: &'static str) -> Result<bool, FieldError> {
+    /// Parses `1`, `0`, `true` or `false`, in any case.
+    ///
+    /// # Errors
+    ///
+    /// Fails, and names `field`, for every other value.
+    pub fn bool(self, field: &'static str) -> Result<bool, FieldError> {
         let text = self.text();
         if text == "1" || text.eq_ignore_ascii_case("true") {
             Ok(true)

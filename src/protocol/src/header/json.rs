@@ -13,7 +13,7 @@ use super::{Ext, FIELDS_MAX, Header, HeaderError, LANGUAGE_OTHER, SentExt, Text,
 /// # Errors
 ///
 /// Returns the expected token and its byte offset.
-pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, HeaderError> {
+pub(crate) fn read(bytes: Bytes) -> Result<Header, HeaderError> {
     let source = if std::str::from_utf8(&bytes).is_ok() {
         bytes
     } else {

@@ -33,7 +33,7 @@ impl SentExt {
         self.0.push(b'"');
     }
 
-    pub(in crate::protocol) fn json(&self) -> &[u8] {
+    pub(crate) fn json(&self) -> &[u8] {
         &self.0
     }
 }
@@ -49,7 +49,7 @@ impl Write for Escaping<'_> {
 }
 
 /// Appends a JSON string, quotes included.
-pub(in crate::protocol) fn write_string(out: &mut impl BufMut, text: &str) {
+pub(crate) fn write_string(out: &mut impl BufMut, text: &str) {
     out.put_u8(b'"');
     escape(out, text);
     out.put_u8(b'"');

@@ -8,7 +8,7 @@ use super::properties::Properties;
 use super::{
     PROPERTIES_BYTES_MAX, SYS_FLAG_BORN_HOST_V6, SYS_FLAG_STORE_HOST_V6, TOPIC_BYTES_MAX, property,
 };
-use crate::protocol::names::is_pending_topic;
+use crate::names::is_pending_topic;
 
 /// Magic of a record with a one-byte topic length.
 const MAGIC_V1: u32 = 0xDAA3_20A7;
@@ -90,6 +90,27 @@ pub struct Record<'a> {
     body: &'a [u8],
     topic: &'a str,
     properties: &'a [u8],
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl NewRecord<'static> {
+    /// Returns a small record for tests: topic `T`, queue 3, tag `A`, body `hi`.
+    pub fn sample() -> Self {
+        NewRecord {
+            topic: "T",
+            queue_id: 3,
+            flag: 0,
+            sys_flag: 0,
+            born_ms: 1_700_000_000_000,
+            born_host: SocketAddrV4::new([10, 0, 0, 9].into(), 4000),
+            store_ms: 1_700_000_000_001,
+            store_host: SocketAddrV4::new([10, 0, 0, 1].into(), 10911),
+            reconsume_times: 0,
+            prepared_transaction_offset: 0,
+            body: b"hi",
+            properties: b"TAGS\x01A\x02",
+        }
+    }
 }
 
 impl NewRecord<'_> {

@@ -31,23 +31,6 @@ fn host(text: &str) -> SocketAddrV4 {
     text.parse().unwrap()
 }
 
-pub(crate) fn sample() -> NewRecord<'static> {
-    NewRecord {
-        topic: "T",
-        queue_id: 3,
-        flag: 0,
-        sys_flag: 0,
-        born_ms: 1_700_000_000_000,
-        born_host: host("10.0.0.9:4000"),
-        store_ms: 1_700_000_000_001,
-        store_host: host("10.0.0.1:10911"),
-        reconsume_times: 0,
-        prepared_transaction_offset: 0,
-        body: b"hi",
-        properties: b"TAGS\x01A\x02",
-    }
-}
-
 fn encoded(record: &NewRecord<'_>) -> Vec<u8> {
     let mut out = BytesMut::new();
     record.encode(&mut out);
@@ -57,7 +40,7 @@ fn encoded(record: &NewRecord<'_>) -> Vec<u8> {
 
 #[test]
 fn a_filled_in_record_matches_rocketmq() {
-    let mut bytes = encoded(&sample());
+    let mut bytes = encoded(&NewRecord::sample());
     fill_in(&mut bytes, 5, 1000, host("10.0.0.1:10911"));
     assert_eq!(bytes, hex(RECORD));
 }
@@ -112,7 +95,7 @@ fn a_batch_body_of_rocketmq_is_split() {
 fn ipv6_flags_of_a_client_do_not_reach_the_record() {
     let bytes = encoded(&NewRecord {
         sys_flag: SYS_FLAG_COMPRESSED | SYS_FLAG_BORN_HOST_V6 | SYS_FLAG_STORE_HOST_V6,
-        ..sample()
+        ..NewRecord::sample()
     });
     let record = Record::parse(&bytes).unwrap();
     assert_eq!(record.sys_flag(), SYS_FLAG_COMPRESSED);
@@ -128,7 +111,7 @@ fn a_topic_above_127_bytes_uses_the_v2_format() {
         let topic = "t".repeat(len);
         let bytes = encoded(&NewRecord {
             topic: &topic,
-            ..sample()
+            ..NewRecord::sample()
         });
         assert_eq!(bytes[4..8], magic.to_be_bytes(), "{len}");
         let record = Record::parse(&bytes).unwrap();
@@ -143,7 +126,7 @@ fn properties_above_the_limit_are_not_written() {
     let properties = vec![b'x'; PROPERTIES_BYTES_MAX + 1];
     let record = NewRecord {
         properties: &properties,
-        ..sample()
+        ..NewRecord::sample()
     };
     record.encode(&mut BytesMut::new());
 }
@@ -393,7 +376,7 @@ proptest! {
         byte: u8,
         cut in any::<prop::sample::Index>(),
     ) {
-        let mut bytes = encoded(&NewRecord { body: &body, ..sample() });
+        let mut bytes = encoded(&NewRecord { body: &body, ..NewRecord::sample() });
         let at = at.index(bytes.len());
         bytes[at] = byte;
         for bytes in [&bytes[..], &bytes[..cut.index(bytes.len())]] {

@@ -1,7 +1,7 @@
 //! Tests of the header fields of admin requests.
 
 use super::*;
-use crate::protocol::header::SentExt;
+use crate::header::SentExt;
 
 fn ext(fields: &[(&str, &str)]) -> Ext {
     let mut ext = SentExt::new();

@@ -41,7 +41,7 @@ pub(crate) enum AuditEvent {
     Level { was: Level, now: Level },
 }
 
-quorumlog_raft::tagged!(AuditEvent {
+quorumlog_tagged::tagged!(AuditEvent {
     0 => File { key, was, now, address, source },
     1 => Request { key, was, now, caller },
     2 => Epoch(text),

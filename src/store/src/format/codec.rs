@@ -13,17 +13,23 @@ const VERSION: u8 = 1;
 
 /// A decoding error. The cause is a bug, corruption or a newer format, so a retry cannot help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CodecError {
+pub enum CodecError {
+    /// The input has no bytes.
     #[error("the encoded value is empty: it has no version byte")]
     Empty,
+    /// The first byte is not the version of this encoding.
     #[error("unsupported encoding version {found} (expected {VERSION})")]
-    Version { found: u8 },
+    Version {
+        /// The first byte.
+        found: u8,
+    },
+    /// bincode has rejected the bytes after the version, for this reason.
     #[error("the encoded value is malformed: {0}")]
     Value(String),
 }
 
 /// Encodes a value, preceded by the version byte.
-pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_into(&mut bytes, value);
     bytes
@@ -38,7 +44,11 @@ pub(crate) fn encode_into<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
 }
 
 /// Decodes exactly one value. Allocation is bounded by the length of `bytes`.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+///
+/// # Errors
+///
+/// Fails if the version is unknown, or if the bytes are not exactly one value of `T`.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (&version, value) = bytes.split_first().ok_or(CodecError::Empty)?;
     if version != VERSION {
         return Err(CodecError::Version { found: version });

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::access::Change;
 use quorumlog_raft::Level;
 use serde::{Deserialize, Serialize};
 
 use super::pop::{Pop, PopSelection, Receipt};
 use super::rejection::Rejection;
 use super::write_id::ForwardedId;
-use crate::access::Change;
-pub use crate::protocol::pop::RequestMode;
-use crate::store::index::queue_item::QueueKey;
+use crate::index::queue_item::QueueKey;
+pub use quorumlog_protocol::pop::RequestMode;
 
 /// The change that a [`Command::Place`] makes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum PlacementChange {
     Settled,
 }
 
-quorumlog_raft::tagged!(PlacementChange {
+quorumlog_tagged::tagged!(PlacementChange {
     0 => BeginMaintenance(voters),
     1 => EndMaintenance,
     2 => Transfer,
@@ -445,7 +445,7 @@ pub enum Command {
     PutLabeledTopic(TopicConfig, String),
 }
 
-quorumlog_raft::tagged!(Command {
+quorumlog_tagged::tagged!(Command {
     0 => PutTopic(config),
     1 => EnsureTopic(config),
     2 => DeleteTopic { name },
@@ -530,7 +530,7 @@ pub enum CommandOutcome {
     InvisibleUntil(i64),
 }
 
-quorumlog_raft::tagged!(CommandOutcome {
+quorumlog_tagged::tagged!(CommandOutcome {
     0 => Done,
     1 => Locked(queues),
     2 => NoSuchTopic,
@@ -548,7 +548,7 @@ pub const LOCK_EXPIRY_MS: i64 = 35_000;
 
 /// Applies comma-separated `+key=value` and `-key` changes to the `stored` attributes of a topic,
 /// which are `+key=value` pairs.
-pub(crate) fn merge_topic_attributes(stored: &str, changes: &str) -> String {
+pub fn merge_topic_attributes(stored: &str, changes: &str) -> String {
     let mut merged = BTreeMap::new();
     for part in stored.split(',').chain(changes.split(',')).map(str::trim) {
         if let Some(key) = part.strip_prefix('-') {

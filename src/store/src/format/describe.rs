@@ -1,12 +1,12 @@
 //! Decodes and verifies entry payloads for offline log tools.
 
+use quorumlog_protocol::message::Record;
 use quorumlog_raft::NodeName;
 
 use super::command::Command;
 use super::entry::RECORD_PREFIX_BYTES;
 use super::pending::PendingMessage;
 use super::unit::{EntryOp, EntryOpError, EntryOps, PlacedRecord};
-use crate::protocol::message::Record;
 
 /// One decoded operation of an entry payload.
 #[derive(Clone, Debug)]

@@ -7,13 +7,13 @@
 //! operation, in the same order. All numbers are little endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorumlog_protocol::message::NewRecord;
 
 use super::codec;
 use super::command::{Command, CommandOutcome};
 use super::pending::PendingMessage;
 use super::pop::Requeue;
 use super::write_id::Numbered;
-use crate::protocol::message::NewRecord;
 
 /// Version of the payload layout.
 pub(crate) const PAYLOAD_VERSION: u8 = 1;
@@ -123,7 +123,7 @@ pub enum WriteOutcome {
     Command(CommandOutcome),
 }
 
-quorumlog_raft::tagged!(WriteOutcome {
+quorumlog_tagged::tagged!(WriteOutcome {
     0 => Stored { queue, queue_offset, position, duplicate },
     1 => Held { queue, queue_offset, position, due_ms, duplicate },
     2 => NoSuchTopic,
@@ -431,8 +431,7 @@ impl OutcomeWriter {
 }
 
 /// Encodes outcomes as the state machine does, for tests of their consumers.
-#[cfg(test)]
-pub(crate) fn encode_outcomes(outcomes: &[WriteOutcome]) -> Bytes {
+pub fn encode_outcomes(outcomes: &[WriteOutcome]) -> Bytes {
     let mut writer = OutcomeWriter::with_units(outcomes.len());
     for outcome in outcomes {
         writer.push(outcome);

@@ -1,7 +1,7 @@
 //! Encoding of log entries: messages, deliveries and commands.
 
 pub(super) mod audit;
-pub(crate) mod codec;
+pub mod codec;
 pub mod command;
 pub mod describe;
 pub mod entry;
@@ -11,4 +11,4 @@ pub mod rejection;
 pub(super) mod unit;
 pub(super) mod write_id;
 
-pub(crate) use self::unit::proposed_ms;
+pub use self::unit::proposed_ms;

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use crate::protocol::message::{Record, property};
-use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use quorumlog_protocol::message::{Record, property};
+use quorumlog_protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 
 /// Identifies a current or former pending message by its queue offset in its system topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,9 +2,8 @@
 
 use std::ops::Range;
 
+use quorumlog_protocol::names::pop_retry_topic;
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::names::pop_retry_topic;
 
 /// The parameters of one POP request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +54,7 @@ pub enum PopQueue {
     Retry,
 }
 
-quorumlog_raft::tagged!(PopQueue { 0 => Topic(queue), 1 => Retry });
+quorumlog_tagged::tagged!(PopQueue { 0 => Topic(queue), 1 => Retry });
 
 /// The messages that a pop has read from one queue, and asks apply to make invisible.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,7 +115,7 @@ pub enum Expected {
     DeadLetter,
 }
 
-quorumlog_raft::tagged!(Expected {
+quorumlog_tagged::tagged!(Expected {
     0 => InFlight { pop_ms, until_ms },
     1 => Waiting,
     2 => DeadLetter,

@@ -1,6 +1,6 @@
 //! The reasons for which apply rejects a command.
 
-use crate::access::ChangeError;
+use quorumlog_protocol::access::ChangeError;
 
 /// The precondition that a command violates. Sessions record it in the replicated state, so it is
 /// a value, and its wording can differ between releases.
@@ -41,7 +41,7 @@ pub enum Rejection {
     Level,
 }
 
-quorumlog_raft::tagged!(Rejection {
+quorumlog_tagged::tagged!(Rejection {
     0 => EpochAfterMessages,
     1 => Trim,
     2 => Topic,

@@ -3,10 +3,9 @@
 //! The log has already verified the entry's CRC, so an error here means a bug or a newer format.
 //! The caller must stop, because skipping an operation would make replicas diverge.
 
+use quorumlog_protocol::message::{Record, RecordError};
 use quorumlog_raft::Position;
 use serde::de::DeserializeOwned;
-
-use crate::protocol::message::{Record, RecordError};
 
 use super::command::Command;
 use super::entry::{
@@ -108,14 +107,14 @@ pub(crate) struct EntryOps<'a> {
 
 /// Returns the log time in ms at which a payload was proposed. Raft's own entries and the start of
 /// an offset epoch have no such time.
-pub(crate) fn proposed_ms(payload: &[u8]) -> Option<i64> {
+pub fn proposed_ms(payload: &[u8]) -> Option<i64> {
     let time_ms = EntryOps::new(payload).ok()?.time_ms;
     (time_ms != 0).then_some(time_ms)
 }
 
 /// Returns the highest position of the trims in a payload, or 0. It runs for every appended entry,
 /// so it decodes no other operation. Apply reports a malformed payload.
-pub(crate) fn trim_position(payload: &[u8]) -> Position {
+pub fn trim_position(payload: &[u8]) -> Position {
     let Ok(mut ops) = EntryOps::new(payload) else {
         return 0;
     };

@@ -56,7 +56,7 @@ impl RangeCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::index::queue_item::IndexEntry;
+    use crate::index::queue_item::IndexEntry;
 
     #[test]
     fn the_cache_holds_more_short_ranges_than_long_ones() {

@@ -22,11 +22,11 @@ use serde::{Deserialize, Serialize};
 use super::dedup_keys;
 use super::files::{Fields, keep_only, read_file};
 use super::sections::{self, Sections, damaged};
-use crate::store::error::Unsupported;
-use crate::store::format::command::TopicConfig;
-use crate::store::state::dedup::{EncodedSlot, Window, WindowBounds, position_of};
-use crate::store::state::queue::Queue;
-use crate::store::state::{State, Topic};
+use crate::error::Unsupported;
+use crate::format::command::TopicConfig;
+use crate::state::dedup::{EncodedSlot, Window, WindowBounds, position_of};
+use crate::state::queue::Queue;
+use crate::state::{State, Topic};
 
 pub(crate) const SUFFIX: &str = ".ckpt";
 const MAGIC: [u8; 8] = *b"QLSTATE\n";

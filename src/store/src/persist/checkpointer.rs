@@ -20,10 +20,10 @@ use super::checkpoint;
 use super::files::keep_only;
 use super::route_cache::RouteCache;
 use super::shared::Shared;
-use crate::store::error::StoreError;
-use crate::store::index::index_file::{self, IndexFile};
-use crate::store::index::sealed::Sealed;
-use crate::store::state::dedup::EncodedSlot;
+use crate::error::StoreError;
+use crate::index::index_file::{self, IndexFile};
+use crate::index::sealed::Sealed;
+use crate::state::dedup::EncodedSlot;
 
 /// Interval between route cache updates, scrub steps, and retries of a failed write.
 const PAUSE: Duration = Duration::from_secs(3);

@@ -11,7 +11,7 @@ use quorumlog_raft::Position;
 use quorumlog_raft::env::Files;
 
 use super::files::{read_file, replace_file};
-use crate::store::state::dedup::{EncodedSlot, position_of};
+use crate::state::dedup::{EncodedSlot, position_of};
 
 pub(crate) const SUFFIX: &str = ".keys";
 

@@ -11,7 +11,11 @@ use quorumlog_raft::env::Files;
 pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Reads a whole file into memory.
-pub(crate) fn read_file(files: &dyn Files, path: &Path) -> io::Result<BytesMut> {
+///
+/// # Errors
+///
+/// Fails if the file cannot be opened or read.
+pub fn read_file(files: &dyn Files, path: &Path) -> io::Result<BytesMut> {
     let file = files.open_read_only(path)?;
     let length = file.len()? as usize;
     let mut bytes = BytesMut::with_capacity(length);

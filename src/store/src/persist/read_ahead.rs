@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use parking_lot::Mutex;
 
-use crate::store::index::queue_item::QueueKey;
+use crate::index::queue_item::QueueKey;
 
 /// The number of readers that are remembered.
 const READERS_MAX: usize = 64;

@@ -11,10 +11,10 @@ use quorumlog_raft::env::Files;
 use super::checkpoint;
 use super::files::keep_only;
 use super::log_bytes::LogBytes;
-use crate::store::error::Unsupported;
-use crate::store::index::index_file;
-use crate::store::index::sealed::Sealed;
-use crate::store::state::State;
+use crate::error::Unsupported;
+use crate::index::index_file;
+use crate::index::sealed::Sealed;
+use crate::state::State;
 
 /// Removes stale files and returns the state from which replay continues. `dir` is the checkpoint
 /// directory.

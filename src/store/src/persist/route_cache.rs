@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::store::format::codec;
-use crate::store::format::command::{NodeInfo, TopicConfig};
-use crate::store::state::State;
-use crate::store::state::changes::{Changes, Rows};
+use crate::format::codec;
+use crate::format::command::{NodeInfo, TopicConfig};
+use crate::state::State;
+use crate::state::changes::{Changes, Rows};
 
 const CACHE_BYTES: u64 = 8 * 1024 * 1024;
 /// Number of attempts to acquire sled's file lock.

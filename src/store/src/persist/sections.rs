@@ -9,29 +9,29 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use bytes::BufMut;
+use quorumlog_protocol::access::Users;
 use quorumlog_raft::{Level, Position};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::files::Fields;
-use crate::access::Users;
-use crate::store::clock::ClockState;
-use crate::store::error::Unsupported;
-use crate::store::format::audit::AuditRecord;
-use crate::store::format::codec;
-use crate::store::format::command::{NodeInfo, QueueId, RequestMode, SubscriptionGroupConfig};
-use crate::store::index::queue_item::QueueKey;
-use crate::store::state::pending::transactions::OpenTransactions;
-use crate::store::state::pending::transactions::endings::Endings;
-use crate::store::state::pending::{PendingBytes, PendingTimers};
-use crate::store::state::popped::groups::PopGroups;
-use crate::store::state::popped::requeued::Requeued;
-use crate::store::state::popped::table::PopTable;
-use crate::store::state::queue::dead_letters::DeadLetters;
-use crate::store::state::sessions::Sessions;
-use crate::store::state::sessions::replacements::Replacements;
-use crate::store::state::settings::Settings;
-use crate::store::state::{Lock, Metadata, TopicTombstone};
+use crate::clock::ClockState;
+use crate::error::Unsupported;
+use crate::format::audit::AuditRecord;
+use crate::format::codec;
+use crate::format::command::{NodeInfo, QueueId, RequestMode, SubscriptionGroupConfig};
+use crate::index::queue_item::QueueKey;
+use crate::state::pending::transactions::OpenTransactions;
+use crate::state::pending::transactions::endings::Endings;
+use crate::state::pending::{PendingBytes, PendingTimers};
+use crate::state::popped::groups::PopGroups;
+use crate::state::popped::requeued::Requeued;
+use crate::state::popped::table::PopTable;
+use crate::state::queue::dead_letters::DeadLetters;
+use crate::state::sessions::Sessions;
+use crate::state::sessions::replacements::Replacements;
+use crate::state::settings::Settings;
+use crate::state::{Lock, Metadata, TopicTombstone};
 
 /// The tag that follows the last section. It has no length and no content.
 pub(super) const END: u16 = 0;

@@ -7,6 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLockReadGuard, RwLockWriteGuard};
+use quorumlog_api::limits::Pacer;
+use quorumlog_protocol::access::Users;
 use quorumlog_raft::env::{Env, Files, WriterMode};
 use quorumlog_raft::timing::TimeCounter;
 use tokio::sync::watch;
@@ -16,13 +18,11 @@ use super::log_bytes::LogBytes;
 use super::read_ahead::Readers;
 use super::route_cache::CachedRoutes;
 use super::state_lock::{StateGuard, StateLock};
-use crate::access::Users;
-use crate::limits::Pacer;
-use crate::store::arriving::MessageArrivingListener;
-use crate::store::clock::ClockState;
-use crate::store::index::range_cache::RangeCache;
-use crate::store::index::run_set::RunSet;
-use crate::store::state::State;
+use crate::arriving::MessageArrivingListener;
+use crate::clock::ClockState;
+use crate::index::range_cache::RangeCache;
+use crate::index::run_set::RunSet;
+use crate::state::State;
 
 /// The number of threads that read many indexes together. More would delay the log writer.
 const INDEX_READERS_MAX: usize = 4;
@@ -60,7 +60,7 @@ pub(crate) struct Shared {
 }
 
 /// The busy time of apply and the waits for the state lock, since the store was opened.
-pub(crate) struct ApplyTimes {
+pub struct ApplyTimes {
     pub busy: Duration,
     pub read_waits: Duration,
     pub write_waits: Duration,

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use quorumlog_raft::Position;
 
 use super::locate::Located;
-use crate::store::index::index_file::{Row, partition_point};
-use crate::store::index::queue_item::QueueKey;
-use crate::store::index::sealed::Sealed;
-use crate::store::{Store, StoreError, Wait};
+use crate::index::index_file::{Row, partition_point};
+use crate::index::queue_item::QueueKey;
+use crate::index::sealed::Sealed;
+use crate::{Store, StoreError, Wait};
 
 /// The place at which a search has ended. It shortens a search for nearby offsets, and never
 /// changes a result.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SearchHint {
+pub struct SearchHint {
     segment: Option<Position>,
     row_block: usize,
 }
@@ -31,7 +31,7 @@ struct Location {
 
 impl Store {
     /// Returns the latest store time among a topic's queues that have messages. Reads no file.
-    pub(crate) fn newest_store_time(&self, topic: &str) -> Option<i64> {
+    pub fn newest_store_time(&self, topic: &str) -> Option<i64> {
         let state = self.shared.read();
         let queues = state.topics.by_name(topic)?.queues.values();
         queues.filter_map(|queue| queue.latest_store_time()).max()
@@ -44,7 +44,7 @@ impl Store {
     /// # Errors
     ///
     /// Fails if the log or an index cannot be read, or if the record is damaged.
-    pub(crate) fn oldest_store_time(
+    pub fn oldest_store_time(
         &self,
         topic: &str,
         offsets: &BTreeMap<i32, i64>,

@@ -1,7 +1,7 @@
 //! Queries about the dead letters that have been neither resent nor purged.
 
-use crate::store::Store;
-use crate::store::state::State;
+use crate::Store;
+use crate::state::State;
 
 impl State {
     pub(super) fn dead_letter_counts(&self) -> Vec<(String, u64)> {

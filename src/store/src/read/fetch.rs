@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_protocol::message::fill_in;
 use quorumlog_raft::Position;
 
 use super::{Pick, check, total_bytes};
-use crate::protocol::message::fill_in;
-use crate::store::format::entry::RECORD_PREFIX_BYTES;
-use crate::store::persist::cold_reads::LogRange;
-use crate::store::persist::log_bytes::LogBytes;
-use crate::store::persist::shared::Shared;
-use crate::store::{Store, StoreError, Wait};
+use crate::format::entry::RECORD_PREFIX_BYTES;
+use crate::persist::cold_reads::LogRange;
+use crate::persist::log_bytes::LogBytes;
+use crate::persist::shared::Shared;
+use crate::{Store, StoreError, Wait};
 
 /// Maximum length in bytes of a log read that covers several records.
 const SPAN_BYTES_MAX: u64 = 256 * 1024;

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::store::persist::shared::Shared;
+use crate::persist::shared::Shared;
 
 /// Read handle of the replicated state. Each read sees an applied prefix of the log. Clones are
 /// cheap and share the state.
 #[derive(Clone)]
 pub struct Store {
-    pub(in crate::store) shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 /// Whether a read may block on disk I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
+pub enum Wait {
     /// The read uses only data in memory, and otherwise returns [`Need::Disk`].
     No,
     /// The read may block, so it must not run on an async worker thread.
@@ -76,7 +76,7 @@ pub enum ReadOutcome {
 
 /// The resource without which a read cannot return its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
+pub enum Need {
     /// The data is not in memory. Repeat the read with [`Wait::Yes`] on a thread that may block.
     Disk,
     /// The records need this many bytes, which exceed the read's allowance.
@@ -84,4 +84,4 @@ pub(crate) enum Need {
 }
 
 /// The result of a read within limits.
-pub(crate) type Attempt = Result<ReadOutcome, Need>;
+pub type Attempt = Result<ReadOutcome, Need>;

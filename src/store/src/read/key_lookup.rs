@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use quorumlog_protocol::message::Record;
 use quorumlog_raft::Position;
 
-use crate::protocol::message::Record;
-use crate::store::format::pending::{PendingMessage, TimerKind};
-use crate::store::index::key_item::{KeyItem, KeyKind, WantedKeys};
-use crate::store::index::sealed::Sealed;
-use crate::store::state::keys;
-use crate::store::{ReadLimits, Store, StoreError};
+use crate::format::pending::{PendingMessage, TimerKind};
+use crate::index::key_item::{KeyItem, KeyKind, WantedKeys};
+use crate::index::sealed::Sealed;
+use crate::state::keys;
+use crate::{ReadLimits, Store, StoreError};
 
 /// Maximum number of candidates that one pass examines for each hash. Different keys may share a
 /// hash. The overflow key has its own limit, so that it cannot hide an indexed key.

@@ -17,12 +17,12 @@ use quorumlog_raft::Position;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::store::Store;
-use crate::store::index::index_file::{Source, damaged};
-use crate::store::index::key_item::WantedKeys;
-use crate::store::index::run_file::{Coverage, Member, Run};
-use crate::store::index::sealed::Sealed;
-use crate::store::persist::shared::Shared;
+use crate::Store;
+use crate::index::index_file::{Source, damaged};
+use crate::index::key_item::WantedKeys;
+use crate::index::run_file::{Coverage, Member, Run};
+use crate::index::sealed::Sealed;
+use crate::persist::shared::Shared;
 
 /// Number of bytes before the end of a run that its fingerprint includes.
 const TAIL_BYTES: u64 = 4096;

@@ -4,14 +4,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_raft::Position;
 
-use crate::protocol::names::TIMER_TOPIC;
-use crate::store::index::index_file::{Row, partition_point};
-use crate::store::index::queue_item::{IndexRange, QueueKey};
-use crate::store::index::sealed::Sealed;
-use crate::store::persist::shared::Shared;
-use crate::store::{StoreError, Wait};
+use crate::index::index_file::{Row, partition_point};
+use crate::index::queue_item::{IndexRange, QueueKey};
+use crate::index::sealed::Sealed;
+use crate::persist::shared::Shared;
+use crate::{StoreError, Wait};
 
 /// Maximum number of index entries copied from the active segment in one call.
 const ACTIVE_ITEMS: usize = 64;

@@ -4,14 +4,14 @@ use std::net::SocketAddrV4;
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorumlog_protocol::message::{BODY_BYTES_MAX, PROPERTIES_BYTES_MAX, Record};
 use quorumlog_raft::Position;
 use quorumlog_raft::log::ReadError;
 
 use super::check;
-use crate::protocol::message::{BODY_BYTES_MAX, PROPERTIES_BYTES_MAX, Record};
-use crate::store::format::entry::RECORD_PREFIX_BYTES;
-use crate::store::state::queue::Queue;
-use crate::store::{Store, StoreError};
+use crate::format::entry::RECORD_PREFIX_BYTES;
+use crate::state::queue::Queue;
+use crate::{Store, StoreError};
 
 /// Upper bound on a record's length in bytes: body, properties, a topic with a u16 length, and
 /// fixed fields.

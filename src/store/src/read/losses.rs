@@ -7,15 +7,16 @@
 //! A starting node has only that distance for the trims before its checkpoint. It recovers the
 //! losses that a group has not moved past, and marks those that it cannot count.
 
-use crate::protocol::body::stats::DeletedUnread;
-use crate::protocol::names::dlq_topic;
-use crate::store::Store;
-use crate::store::index::queue_item::QueueKey;
-use crate::store::state::apply_pop::min_of;
-use crate::store::state::epoch::MARGIN;
-use crate::store::state::queue::Queue;
-use crate::store::state::queue::losses::Loss;
-use crate::store::state::{State, Topic};
+use quorumlog_protocol::body::stats::DeletedUnread;
+use quorumlog_protocol::names::dlq_topic;
+
+use crate::Store;
+use crate::index::queue_item::QueueKey;
+use crate::state::apply_pop::min_of;
+use crate::state::epoch::MARGIN;
+use crate::state::queue::Queue;
+use crate::state::queue::losses::Loss;
+use crate::state::{State, Topic};
 
 /// Returns the loss of a group whose first unread offset is `unread`, in a queue that is trimmed
 /// already. `epoch` is the first offset of the current epoch.

@@ -6,7 +6,7 @@
 use quorumlog_raft::Position;
 
 use super::stats::QueueLag;
-use crate::store::{Store, StoreError};
+use crate::{Store, StoreError};
 
 impl Store {
     /// Returns the position of the message at a queue offset. May block on disk I/O.

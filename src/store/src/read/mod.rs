@@ -27,6 +27,9 @@ use std::net::SocketAddrV4;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::{self, Record};
+use quorumlog_protocol::sql::Sql;
 use quorumlog_raft::Position;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
@@ -35,9 +38,6 @@ use super::format::entry::RECORD_PREFIX_BYTES;
 use super::index::queue_item::IndexEntry;
 use super::persist::shared::Shared;
 use super::{Attempt, Need, ReadLimits, ReadOutcome, StoreError, Wait};
-use crate::protocol::filter::Filter;
-use crate::protocol::message::{self, Record};
-use crate::protocol::sql::Sql;
 
 /// Number of index entries after which a read stops, so that a selective filter cannot occupy a
 /// thread for long.
@@ -68,13 +68,20 @@ fn total_bytes(picks: &[Pick]) -> usize {
 }
 
 /// The parameters of a queue read.
-pub(crate) struct Request<'a> {
+pub struct Request<'a> {
+    /// The topic.
     pub topic: &'a str,
+    /// The id of the queue.
     pub queue: i32,
+    /// The queue offset at which the read starts.
     pub from: i64,
+    /// The bounds on the result.
     pub limits: ReadLimits,
+    /// The filter that a message must match.
     pub filter: &'a Filter,
+    /// The address that is filled in as the store host of each record.
     pub store_host: SocketAddrV4,
+    /// Whether the read may wait for the disk.
     pub wait: Wait,
     /// The most bytes of records that the read may return. More result in [`Need::Bytes`].
     pub allowance: usize,

@@ -8,16 +8,16 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
-use crate::protocol::names::TIMER_TOPIC;
-use crate::store::format::pending::{PendingMessage, TimerKind};
-use crate::store::index::queue_item::TimerItem;
-use crate::store::index::sealed::Sealed;
-use crate::store::state::pending::transactions::checks::CheckQueue;
-use crate::store::state::pending::transactions::endings::Ending;
-use crate::store::state::pending::transactions::{Half, Producers, Stage, TransactionScope};
-use crate::store::{Store, StoreError};
+use crate::format::pending::{PendingMessage, TimerKind};
+use crate::index::queue_item::TimerItem;
+use crate::index::sealed::Sealed;
+use crate::state::pending::transactions::checks::CheckQueue;
+use crate::state::pending::transactions::endings::Ending;
+use crate::state::pending::transactions::{Half, Producers, Stage, TransactionScope};
+use crate::{Store, StoreError};
 
 /// A record of the timer topic, in the order of the timer index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

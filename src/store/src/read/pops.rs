@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::protocol::names::{pop_retry_topic, retry_topic};
-use crate::store::Store;
-use crate::store::format::command::{Command, RequestMode};
-use crate::store::format::pop::{Pop, PopQueue};
-use crate::store::state::popped::groups::Consumption;
-use crate::store::state::popped::{Available, InFlight};
+use quorumlog_protocol::names::{pop_retry_topic, retry_topic};
+
+use crate::Store;
+use crate::format::command::{Command, RequestMode};
+use crate::format::pop::{Pop, PopQueue};
+use crate::state::popped::groups::Consumption;
+use crate::state::popped::{Available, InFlight};
 
 /// The messages of one queue that the leader must requeue for a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +39,7 @@ impl Store {
     }
 
     /// Returns the way in which a group last consumed a topic, or `None` if it never popped it.
-    pub(crate) fn consumption(&self, group: &str, topic: &str) -> Option<Consumption> {
+    pub fn consumption(&self, group: &str, topic: &str) -> Option<Consumption> {
         let pop_groups = &self.shared.read().metadata.pop_groups;
         pop_groups.consumption(group, topic)
     }

@@ -1,7 +1,8 @@
 //! The progress of a consumer group with one message.
 
-use crate::protocol::message::Record;
-use crate::store::Store;
+use quorumlog_protocol::message::Record;
+
+use crate::Store;
 
 /// The relation of a consumer group's offset to one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,16 +11,16 @@ use quorumlog_raft::env::Files;
 use quorumlog_raft::log::ScannedEntry;
 use quorumlog_raft::{AppliedMark, Checkpoint, LogReader, Position};
 
-use crate::store::StoreError;
-use crate::store::index::index_file::{self, IndexFile, Source};
-use crate::store::index::sealed::Sealed;
-use crate::store::persist::files::replace_file;
-use crate::store::persist::restore;
-use crate::store::persist::shared::Shared;
-use crate::store::persist::{checkpoint, dedup_keys};
-use crate::store::state::State;
-use crate::store::state::apply::EntryContext;
-use crate::store::state::dedup::EncodedSlot;
+use crate::StoreError;
+use crate::index::index_file::{self, IndexFile, Source};
+use crate::index::sealed::Sealed;
+use crate::persist::files::replace_file;
+use crate::persist::restore;
+use crate::persist::shared::Shared;
+use crate::persist::{checkpoint, dedup_keys};
+use crate::state::State;
+use crate::state::apply::EntryContext;
+use crate::state::dedup::EncodedSlot;
 
 impl Shared {
     /// Calls `read` on a segment's index, and rebuilds the index if that fails. Returns `None` if
@@ -173,7 +173,11 @@ pub struct QueueEnd {
 
 /// Replays `log` from the newest checkpoint in the data directory `dir`, and returns the sorted
 /// ends of the queues that have messages. Blocks on disk I/O.
-pub(crate) fn queue_ends(
+///
+/// # Errors
+///
+/// Fails if a checkpoint or the log cannot be read, or if an entry cannot be replayed.
+pub fn queue_ends(
     files: &dyn Files,
     dir: &Path,
     log: &LogReader,

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use quorumlog_raft::Position;
 
-use crate::store::index::run_file::{self, Coverage, Member, RunWriter};
-use crate::store::index::run_set::next_run;
-use crate::store::index::sealed::Sealed;
-use crate::store::persist::files::TEMPORARY_SUFFIX;
-use crate::store::persist::shared::Shared;
-use crate::store::{Store, StoreError};
+use crate::index::run_file::{self, Coverage, Member, RunWriter};
+use crate::index::run_set::next_run;
+use crate::index::sealed::Sealed;
+use crate::persist::files::TEMPORARY_SUFFIX;
+use crate::persist::shared::Shared;
+use crate::{Store, StoreError};
 
 /// Number of blocks in one read of a segment's key table, about 64 KiB.
 const READ_BLOCKS: usize = 16;

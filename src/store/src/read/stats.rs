@@ -5,18 +5,18 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::is_pending_topic;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
-use crate::protocol::message::Record;
-use crate::protocol::names::is_pending_topic;
-use crate::store::format::command::RequestMode;
-use crate::store::index::index_file::IndexFile;
-use crate::store::persist::shared::ApplyTimes;
-use crate::store::state::counts::{Count, Kind, Stored};
-use crate::store::state::queue::Queue;
-use crate::store::state::settings::Settings;
-use crate::store::state::{State, Topic};
-use crate::store::{Store, StoreError, TimerKind};
+use crate::format::command::RequestMode;
+use crate::index::index_file::IndexFile;
+use crate::persist::shared::ApplyTimes;
+use crate::state::counts::{Count, Kind, Stored};
+use crate::state::queue::Queue;
+use crate::state::settings::Settings;
+use crate::state::{State, Topic};
+use crate::{Store, StoreError, TimerKind};
 
 /// Upper limit of the reported number of overdue timers.
 const OVERDUE_MAX: usize = 10_000;
@@ -112,7 +112,7 @@ impl Store {
     }
 
     /// Returns the busy time of apply and the waits for the state lock.
-    pub(crate) fn apply_times(&self) -> ApplyTimes {
+    pub fn apply_times(&self) -> ApplyTimes {
         self.shared.apply_times()
     }
 

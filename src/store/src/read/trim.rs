@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorumlog_protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 use quorumlog_raft::Position;
 
 use super::locate::Located;
-use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::format::command::{Command, CommandOutcome};
-use crate::store::format::pending::PendingMessage;
-use crate::store::index::index_file::{IndexFile, partition_point};
-use crate::store::index::queue_item::{IndexEntry, QueueKey};
-use crate::store::persist::checkpoint;
-use crate::store::state::State;
-use crate::store::state::apply_pop::{Evictable, min_of};
-use crate::store::state::pending::{PENDING_TOPICS, PendingBytes};
-use crate::store::{Store, StoreError, Wait};
+use crate::format::command::{Command, CommandOutcome};
+use crate::format::pending::PendingMessage;
+use crate::index::index_file::{IndexFile, partition_point};
+use crate::index::queue_item::{IndexEntry, QueueKey};
+use crate::persist::checkpoint;
+use crate::state::State;
+use crate::state::apply_pop::{Evictable, min_of};
+use crate::state::pending::{PENDING_TOPICS, PendingBytes};
+use crate::{Store, StoreError, Wait};
 
 /// Number of pending messages that are listed at a time while the state is locked.
 const OFFSETS_PER_STEP: usize = 256;

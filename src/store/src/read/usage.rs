@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_api::limits::Resource;
+use quorumlog_protocol::names::{group_of, pop_retry_origin};
+
 use super::handle::Store;
-use crate::limits::Resource;
-use crate::protocol::names::{group_of, pop_retry_origin};
-use crate::store::format::command::{QueueId, TopicConfig};
-use crate::store::state::Topic;
-use crate::store::state::apply_command::expired;
+use crate::format::command::{QueueId, TopicConfig};
+use crate::state::Topic;
+use crate::state::apply_command::expired;
 
 /// A lock weighs one more for each multiple of this many bytes in its client id.
 const CLIENT_BYTES_PER_LOCK: usize = 128;

@@ -22,4 +22,4 @@ mod report;
 mod rewrite;
 
 pub use self::report::{Hole, Report, SalvageError};
-pub(crate) use self::rewrite::{Plan, RewriteStep};
+pub use self::rewrite::{Plan, RewriteStep};

@@ -3,28 +3,26 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use quorumlog_protocol::message::{Record, property};
+use quorumlog_protocol::names::{
+    SCHEDULE_TOPIC, dlq_owner, dlq_topic, is_pending_topic, is_retry_topic, pop_retry_origin,
+    retry_topic,
+};
+use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::env::Files;
 use quorumlog_raft::offline::{DamagedLog, IntactEntry};
 use quorumlog_raft::{EntryId, Position};
 use roaring::RoaringTreemap;
 
 use super::report::{Hole, Report, SalvageError};
-use crate::protocol::message::{Record, property};
-use crate::protocol::names::{
-    SCHEDULE_TOPIC, dlq_owner, dlq_topic, is_pending_topic, is_retry_topic, pop_retry_origin,
-    retry_topic,
-};
-use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::format::command::{
-    Command, CommandOutcome, SubscriptionGroupConfig, TopicConfig,
-};
-use crate::store::format::entry::WriteOutcome;
-use crate::store::format::pending::PendingMessage;
-use crate::store::format::pop::Expected;
-use crate::store::format::unit::{EntryOp, EntryOps, Unit};
-use crate::store::persist::checkpoint;
-use crate::store::state::State;
-use crate::store::state::apply::EntryContext;
+use crate::format::command::{Command, CommandOutcome, SubscriptionGroupConfig, TopicConfig};
+use crate::format::entry::WriteOutcome;
+use crate::format::pending::PendingMessage;
+use crate::format::pop::Expected;
+use crate::format::unit::{EntryOp, EntryOps, Unit};
+use crate::persist::checkpoint;
+use crate::state::State;
+use crate::state::apply::EntryContext;
 
 /// Queue offsets by topic and queue.
 type Offsets = BTreeMap<String, BTreeMap<i32, i64>>;

@@ -2,23 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_protocol::access::{Change, UserFields};
+use quorumlog_protocol::message::NewRecord;
+use quorumlog_protocol::names::{QUEUES_MAX, is_pending_topic};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::DamagedLog;
 
 use super::replay::{Message, Replay, Visit};
 use super::report::{Report, SalvageError};
-use crate::access::{Change, UserFields};
-use crate::protocol::message::NewRecord;
-use crate::protocol::names::{QUEUES_MAX, is_pending_topic};
-use crate::store::format::command::{Command, SubscriptionGroupConfig, TopicConfig};
-use crate::store::state::{State, epoch};
+use crate::format::command::{Command, SubscriptionGroupConfig, TopicConfig};
+use crate::state::{State, epoch};
 
 /// One step in writing the new log.
-pub(crate) enum RewriteStep<'a> {
+pub enum RewriteStep<'a> {
     /// Advances log time to this value in milliseconds.
     Time(i64),
     /// Starts a segment at the current log time.
     Segment,
+    /// Applies a command.
     Command(&'a Command),
     /// Stores a message, which must get the queue offset.
     Message(&'a NewRecord<'a>, i64),
@@ -29,7 +30,7 @@ type Output<'a> = &'a mut dyn FnMut(RewriteStep<'_>) -> Result<(), SalvageError>
 type Progress<'a> = &'a mut dyn FnMut(u64, u64);
 
 /// A damaged log whose final state is known.
-pub(crate) struct Plan {
+pub struct Plan {
     log: DamagedLog,
     env: Env,
     old: Replay,
@@ -54,6 +55,10 @@ fn replay(
 
 impl Plan {
     /// Replays the log. Blocks on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the old log cannot be read or replayed.
     pub fn new(log: DamagedLog, env: &Env, progress: Progress<'_>) -> Result<Plan, SalvageError> {
         let old = replay(&log, env, progress, &mut |_| Ok(()))?;
         Ok(Plan {
@@ -63,11 +68,16 @@ impl Plan {
         })
     }
 
+    /// Returns the findings from the replay of the old log.
     pub fn report(&self) -> &Report {
         &self.old.report
     }
 
     /// Passes the new log to `output`, with `record` as its audit text. Blocks on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the old log cannot be read or replayed, or if `output` fails.
     pub fn write(
         &self,
         record: &str,

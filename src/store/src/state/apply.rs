@@ -5,6 +5,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumlog_protocol::message::{Record, property, tags_code};
+use quorumlog_protocol::names::{
+    TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_pending_topic, is_retry_topic,
+};
+use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::Position;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use smallvec::SmallVec;
@@ -17,19 +22,12 @@ use super::pending::transactions::endings::Ending;
 use super::queue::Queue;
 use super::validate::TIME_MAX_MS;
 use super::{State, Topic};
-use crate::protocol::message::{Record, property, tags_code};
-use crate::protocol::names::{
-    TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_pending_topic, is_retry_topic,
-};
-use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::format::command::{Command, CommandOutcome, TopicConfig};
-use crate::store::format::entry::{Deduplication, OutcomeWriter, WriteOutcome};
-use crate::store::format::pending::{PendingMessage, TimerKind};
-use crate::store::format::pop::Requeue;
-use crate::store::format::unit::{
-    EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, PlacedRecord, Unit,
-};
-use crate::store::index::queue_item::{IndexEntry, TimerItem};
+use crate::format::command::{Command, CommandOutcome, TopicConfig};
+use crate::format::entry::{Deduplication, OutcomeWriter, WriteOutcome};
+use crate::format::pending::{PendingMessage, TimerKind};
+use crate::format::pop::Requeue;
+use crate::format::unit::{EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, PlacedRecord, Unit};
+use crate::index::queue_item::{IndexEntry, TimerItem};
 
 /// A queue to which an entry added messages, and its new end offset.
 pub(crate) struct GrownQueue {

@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorumlog_protocol::pop::Mode;
+
 use super::pending::transactions::endings::Ending;
 use super::popped::Popped;
 use super::queue::Queue;
 use super::{Lock, SETTING_CHANGES_MAX, State, TOMBSTONES_MAX, Topic, TopicTombstone};
-use crate::protocol::pop::Mode;
-use crate::store::format::audit::{AuditEvent, AuditRecord};
-use crate::store::format::command::{
+use crate::format::audit::{AuditEvent, AuditRecord};
+use crate::format::command::{
     Command, CommandOutcome, LOCK_EXPIRY_MS, NodeInfo, QueueId, SubscriptionGroupConfig,
     TopicConfig, merge_topic_attributes,
 };
-use crate::store::format::pending::PendingMessage;
-use crate::store::format::rejection::Rejection;
+use crate::format::pending::PendingMessage;
+use crate::format::rejection::Rejection;
 
 /// Minimum log time, in milliseconds, between two sweeps of expired locks. A `Lock` command
 /// triggers the sweep, so all replicas sweep at the same entry.

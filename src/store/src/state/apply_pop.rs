@@ -7,15 +7,15 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_protocol::names::{pop_retry_origin, pop_retry_topic};
 use quorumlog_raft::Position;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::State;
 use super::popped::{Available, Popped};
-use crate::protocol::names::{pop_retry_origin, pop_retry_topic};
-use crate::store::format::command::CommandOutcome;
-use crate::store::format::pop::{Expected, Pop, PopQueue, PopSelection, Receipt, Requeue};
-use crate::store::index::queue_item::QueueKey;
+use crate::format::command::CommandOutcome;
+use crate::format::pop::{Expected, Pop, PopQueue, PopSelection, Receipt, Requeue};
+use crate::index::queue_item::QueueKey;
 
 /// The messages that a group would have to copy if retention deleted one queue's messages.
 pub(crate) struct Evictable {

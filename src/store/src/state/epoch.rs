@@ -11,7 +11,7 @@
 
 use super::State;
 use super::queue::Queue;
-use crate::store::format::command::{Command, CommandOutcome, TopicConfig};
+use crate::format::command::{Command, CommandOutcome, TopicConfig};
 
 /// 2026-01-01T00:00:00Z in Unix milliseconds.
 const ORIGIN_MS: i64 = 1_767_225_600_000;

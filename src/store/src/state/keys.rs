@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use quorumlog_protocol::message::{HotProperties, Record};
 use quorumlog_raft::Position;
 
-use crate::protocol::message::{HotProperties, Record};
-use crate::store::index::key_item::{KeyItem, KeyKind, OVERFLOW_KEY, TopicBits, WantedKeys, hash};
+use crate::index::key_item::{KeyItem, KeyKind, OVERFLOW_KEY, TopicBits, WantedKeys, hash};
 
 /// Maximum number of keys indexed per message. Without a limit, a few bytes of properties could
 /// take many times their size in memory.

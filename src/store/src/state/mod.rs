@@ -25,6 +25,8 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
+use quorumlog_protocol::access::Users;
+use quorumlog_protocol::names::{self, SCHEDULE_TOPIC};
 use quorumlog_raft::{AppliedMark, Level, Position};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -54,8 +56,6 @@ use super::format::pending::{PendingMessage, TimerKind};
 use super::index::index_file::SealedContent;
 use super::index::queue_item::{QueueKey, TimerItem};
 use super::index::sealed::Sealed;
-use crate::access::Users;
-use crate::protocol::names::{self, SCHEDULE_TOPIC};
 
 pub(crate) struct Topic {
     pub name: Arc<str>,

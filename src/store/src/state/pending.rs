@@ -6,10 +6,9 @@
 
 pub(crate) mod transactions;
 
+use quorumlog_protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 
 /// The system topics that hold pending messages.
 pub(crate) const PENDING_TOPICS: [&str; 3] = [SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC];

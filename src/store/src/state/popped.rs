@@ -10,7 +10,7 @@
 //! first one and its attempts are used up, or if it cannot be delivered from its queue again.
 
 mod encoding;
-pub(crate) mod groups;
+pub mod groups;
 pub(crate) mod requeued;
 pub(crate) mod table;
 
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
-use crate::store::format::pop::{EVICTED, Pop, PopSelection};
+use crate::format::pop::{EVICTED, Pop, PopSelection};
 
 /// Maximum number of messages per pop.
 pub const POP_MESSAGES_MAX: usize = 32;

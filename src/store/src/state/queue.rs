@@ -9,7 +9,7 @@ use std::ops::Range;
 use quorumlog_raft::Position;
 use serde::{Deserialize, Serialize};
 
-use crate::store::index::queue_item::IndexEntry;
+use crate::index::queue_item::IndexEntry;
 
 /// The smallest decrease of the store time, in ms, that ends a run. Concurrent writes can reach the
 /// log slightly out of order.

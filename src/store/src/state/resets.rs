@@ -5,7 +5,7 @@ use quorumlog_raft::Position;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::State;
-use crate::store::format::command::{Command, CommandOutcome, QueueId};
+use crate::format::command::{Command, CommandOutcome, QueueId};
 
 impl State {
     /// Applies a command of the payload at `position`. The offset in a pull has no response that

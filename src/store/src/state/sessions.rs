@@ -36,9 +36,9 @@ use quorumlog_raft::NodeId;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
-use crate::store::clock::ClockState;
-use crate::store::format::entry::WriteOutcome;
-use crate::store::format::write_id::{Deadline, ForwardedId, Numbered, OPEN_NUMBERS_MAX, WriteId};
+use crate::clock::ClockState;
+use crate::format::entry::WriteOutcome;
+use crate::format::write_id::{Deadline, ForwardedId, Numbered, OPEN_NUMBERS_MAX, WriteId};
 
 /// Log time in ms without a write after which a session may be dropped. Its node has probably left
 /// the group, and otherwise opens another session.

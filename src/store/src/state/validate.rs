@@ -8,15 +8,15 @@
 //! replicas. They agree because every log starts a segment at a trim that reaches into its active
 //! segment, and at the membership entry that precedes `BeginEpoch` (`raft/src/log/boundary.rs`).
 
+use quorumlog_protocol::names::{QUEUES_MAX, is_pending_topic};
 use quorumlog_raft::Position;
 
 use super::State;
 use super::apply_pop::min_of;
-use crate::protocol::names::{QUEUES_MAX, is_pending_topic};
-use crate::store::format::command::{Command, TopicConfig};
-use crate::store::format::pop::{Pop, PopSelection};
-use crate::store::format::rejection::Rejection;
-use crate::store::index::queue_item::QueueKey;
+use crate::format::command::{Command, TopicConfig};
+use crate::format::pop::{Pop, PopSelection};
+use crate::format::rejection::Rejection;
+use crate::index::queue_item::QueueKey;
 
 /// The bound on the absolute value of a time or a duration, in ms. It is about 285,000 years, and
 /// a sum of a few such values cannot overflow.

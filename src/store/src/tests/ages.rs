@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use super::world::{Message, Node, stored, topic};
-use crate::store::{Command, SearchHint};
+use crate::{Command, SearchHint};
 
 /// Writes a segment with one message for each queue, the highest queue first. The store times
 /// count up from `first_ms`.

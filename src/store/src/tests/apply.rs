@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_protocol::message::Record;
 use quorumlog_raft::StateMachine;
 
 use super::world::{Message, Node, stored, topic};
-use crate::protocol::message::Record;
-use crate::store::format::command::QueueId;
-use crate::store::*;
+use crate::format::command::QueueId;
+use crate::*;
 
 fn node() -> Node {
     Node::with_topics(1 << 20, &["orders"], 4)
@@ -116,7 +116,7 @@ fn a_retry_gets_the_offsets_of_the_first_copy() {
         assert!(!stored(node.send(&other)).2, "{other:?}");
     }
     let mut unchecked = message.clone();
-    unchecked.deduplicate = crate::store::Deduplication::Off;
+    unchecked.deduplicate = crate::Deduplication::Off;
     assert!(!stored(node.send(&unchecked)).2);
     for _ in 0..4 {
         node.now_ms += 15_000;
@@ -407,7 +407,7 @@ fn an_audit_record_names_its_source_and_repeats_no_old_reason() {
             broker_id: 1,
             address: "h:1".into(),
             settings: vec![("flushDiskType".into(), flush.into())],
-            settings_source: crate::store::SettingsSource {
+            settings_source: crate::SettingsSource {
                 file: "b.conf".into(),
                 note: note.into(),
             },

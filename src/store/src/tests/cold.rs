@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::TIMER_TOPIC;
 
 use super::world::{HOST, Message, Node, limits, stored};
-use crate::protocol::filter::Filter;
-use crate::protocol::message::Record;
-use crate::protocol::names::TIMER_TOPIC;
-use crate::store::{Command, ReadOutcome, ReadRequest, StoreError, TimerKind, Wait};
+use crate::{Command, ReadOutcome, ReadRequest, StoreError, TimerKind, Wait};
 
 const COUNT: usize = 8;
 

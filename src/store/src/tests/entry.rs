@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use super::world::{Message, topic};
-use crate::store::Deduplication;
-use crate::store::format::codec;
-use crate::store::format::command;
-use crate::store::format::describe::{self, Described};
-use crate::store::format::entry::{decode_outcomes, encode_outcomes};
-use crate::store::format::unit;
-use crate::store::format::unit::{EntryOp, EntryOpErrorKind, EntryOps};
-use crate::store::*;
+use crate::Deduplication;
+use crate::format::codec;
+use crate::format::command;
+use crate::format::describe::{self, Described};
+use crate::format::entry::{decode_outcomes, encode_outcomes};
+use crate::format::unit;
+use crate::format::unit::{EntryOp, EntryOpErrorKind, EntryOps};
+use crate::*;
 
 fn payload() -> Bytes {
     let mut builder = EntryBuilder::new();

@@ -1,11 +1,11 @@
 //! Tests of offset epochs: after a promotion, queues continue above the old master's offsets.
 
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::Record;
 use quorumlog_raft::StateMachine;
 
 use super::world::{Message, Node, limits, stored, topic};
-use crate::protocol::filter::Filter;
-use crate::protocol::message::Record;
-use crate::store::*;
+use crate::*;
 
 /// The first offset of the epoch that `begin(node, 1)` starts.
 const SECOND: i64 = 1 << 40;

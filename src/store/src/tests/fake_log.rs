@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorumlog_raft::log::{ReadError, ScannedEntry};
 use quorumlog_raft::{AppliedMark, Checkpoint, Committed, EntryId, Level, Members, Peer, Position};
 
-use crate::store::persist::log_bytes::LogBytes;
+use crate::persist::log_bytes::LogBytes;
 
 /// Length in bytes of the entry header before each payload, which the store never reads.
 const FRAME_BYTES: u64 = 40;

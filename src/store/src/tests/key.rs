@@ -1,9 +1,10 @@
 //! Tests of lookups by key: in memory, in index files, of pending messages, and after restarts.
 
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::SCHEDULE_TOPIC;
+
 use super::world::{HOST, Message, Node, limits, stored, topic};
-use crate::protocol::message::Record;
-use crate::protocol::names::SCHEDULE_TOPIC;
-use crate::store::*;
+use crate::*;
 
 pub(super) fn query(topic: Option<&str>, key: &str) -> KeyQuery {
     KeyQuery {

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::SCHEDULE_TOPIC;
 use quorumlog_raft::env::Files;
 
 use super::key::{find, find_key, query};
 use super::world::{HOST, Message, Node, stored};
-use crate::protocol::message::Record;
-use crate::protocol::names::SCHEDULE_TOPIC;
-use crate::store::*;
+use crate::*;
 
 /// Returns a node whose message `n` has the key `{prefix}{n}`, and is alone in segment `n + 1`.
 fn node_with(prefix: &str, messages: i64) -> Node {

@@ -1,8 +1,9 @@
 //! Tests of timer and half messages across sealed segments and restarts.
 
+use quorumlog_protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+
 use super::world::{Message, Node, stored, topic};
-use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::*;
+use crate::*;
 
 fn node(segment_bytes: u64) -> Node {
     let names = ["orders", TIMER_TOPIC, TRANSACTION_HALF_TOPIC];
@@ -175,7 +176,7 @@ fn timers_of_different_kinds_do_not_hide_each_other() {
             timer.with_records(|records| {
                 let mut record = records[0].clone();
                 record.prepared_transaction_offset = offset;
-                entry.push_send(&[record], crate::store::Deduplication::Off);
+                entry.push_send(&[record], crate::Deduplication::Off);
             })
         });
     }
@@ -186,7 +187,7 @@ fn timers_of_different_kinds_do_not_hide_each_other() {
         // A page from a later block must not hide the earlier timers from the searches below.
         for at in [0, 300, 600, 990] {
             let due_ms = all[at];
-            let from = crate::store::DueTimer {
+            let from = crate::DueTimer {
                 due_ms,
                 offset: due_ms + 1,
             };

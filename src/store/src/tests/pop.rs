@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use super::world::{Message, Node, topic};
-use crate::store::format::pop::{Expected, Pop, PopQueue, PopSelection, Receipt, Requeue};
-use crate::store::state::popped::{Available, IN_FLIGHT_MAX};
-use crate::store::*;
+use crate::format::pop::{Expected, Pop, PopQueue, PopSelection, Receipt, Requeue};
+use crate::state::popped::{Available, IN_FLIGHT_MAX};
+use crate::*;
 
 const RETRY: &str = "%RETRY%g+t";
 const POP_MS: i64 = 1_800_000_000_000;

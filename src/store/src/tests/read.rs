@@ -2,12 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::{Record, tags_code};
+use quorumlog_protocol::sql::Sql;
+
 use super::world::{HOST, Message, Node, limits, stored, topic};
-use crate::protocol::filter::Filter;
-use crate::protocol::message::{Record, tags_code};
-use crate::protocol::sql::Sql;
-use crate::store::persist::log_bytes::LogBytes;
-use crate::store::*;
+use crate::persist::log_bytes::LogBytes;
+use crate::*;
 
 const ALL: ReadLimits = limits(100_000, 1 << 30);
 

@@ -12,11 +12,11 @@ use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::Files;
 
 use super::world::{Message, Node, stored, topic};
-use crate::store::index::index_file::{IndexFile, Source};
-use crate::store::index::sealed;
-use crate::store::persist::checkpoint;
-use crate::store::persist::log_bytes::LogBytes;
-use crate::store::*;
+use crate::index::index_file::{IndexFile, Source};
+use crate::index::sealed;
+use crate::persist::checkpoint;
+use crate::persist::log_bytes::LogBytes;
+use crate::*;
 
 /// Returns a node with several sealed segments.
 fn node() -> Node {
@@ -217,7 +217,7 @@ fn a_segment_with_many_messages_of_a_queue_is_read_block_by_block() {
     assert_eq!(node.read_all("orders", 0), live);
     for offset in [0, 1_023, 1_024, 7_999] {
         let record = &live[offset as usize];
-        let position = crate::protocol::message::Record::parse(record)
+        let position = quorumlog_protocol::message::Record::parse(record)
             .unwrap()
             .physical_offset();
         let found = node.message_at(position as u64);

@@ -5,9 +5,9 @@ use std::path::Path;
 use quorumlog_raft::env::recorded::Samples;
 
 use super::world::{Node, topic};
-use crate::store::persist::route_cache::RouteCache;
-use crate::store::state::changes;
-use crate::store::*;
+use crate::persist::route_cache::RouteCache;
+use crate::state::changes;
+use crate::*;
 
 fn node_with_everything() -> Node {
     let mut node = Node::with_topics(1 << 20, &["orders"], 4);

@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use proptest::test_runner::FileFailurePersistence;
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::is_pending_topic;
 
 use super::world::{Message, Node, topic};
-use crate::protocol::message::Record;
-use crate::protocol::names::is_pending_topic;
-use crate::store::format::command::QueueId;
-use crate::store::*;
+use crate::format::command::QueueId;
+use crate::*;
 
 const TOPICS: [&str; 4] = ["orders", "bills", "%RETRY%g", "SCHEDULE_TOPIC_XXXX"];
 const QUEUES: i32 = 3;
@@ -207,16 +206,8 @@ impl Model {
     }
 }
 
-/// Location of the saved failing cases, relative to the parent of `src`.
-const REGRESSIONS: FileFailurePersistence =
-    FileFailurePersistence::SourceParallel("tests/proptest-regressions");
-
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 150,
-        failure_persistence: Some(Box::new(REGRESSIONS)),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
     fn replicas_agree_with_one_another_and_with_a_plain_model(steps in steps()) {

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumlog_protocol::filter::Filter;
 use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::Env;
 
 use super::fake_log::FakeLog;
 use super::world::{HOST, Message, limits, topic};
-use crate::protocol::filter::Filter;
-use crate::store::persist::log_bytes;
-use crate::store::*;
+use crate::persist::log_bytes;
+use crate::*;
 
 fn open(dir: &Path, log: &FakeLog) -> (Store, Machine) {
     Store::open_over(dir, &Env::real(), Arc::new(log.clone())).unwrap()

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use quorumlog_protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+
 use super::fake_log::FakeLog;
 use super::world::{Message, Node, stored};
-use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::persist::log_bytes::LogBytes;
-use crate::store::*;
+use crate::persist::log_bytes::LogBytes;
+use crate::*;
 
 fn node() -> Node {
     let names = [

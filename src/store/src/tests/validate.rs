@@ -1,8 +1,9 @@
 //! Commands that violate a precondition, and states that violate an invariant.
 
+use quorumlog_protocol::names::TIMER_TOPIC;
+
 use super::world::{Message, Node};
-use crate::protocol::names::TIMER_TOPIC;
-use crate::store::*;
+use crate::*;
 
 fn begin_queues(topic: &str, firsts: &[(i32, i64)]) -> Command {
     Command::BeginQueues {

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::{NewRecord, push_property};
 use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::{Env, Files, WriterMode};
 
 use super::fake_log::FakeLog;
-use crate::protocol::filter::Filter;
-use crate::protocol::message::{NewRecord, push_property};
-use crate::store::Deduplication;
-use crate::store::format::entry;
-use crate::store::persist::checkpoint;
-use crate::store::*;
+use crate::Deduplication;
+use crate::format::entry;
+use crate::persist::checkpoint;
+use crate::*;
 
 pub const HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), 10911);
 
@@ -319,7 +319,7 @@ impl Message {
                 store_ms: self.store_ms,
                 body,
                 properties: &properties,
-                ..crate::protocol::message::tests::sample()
+                ..NewRecord::sample()
             })
             .collect();
         use_them(&records);

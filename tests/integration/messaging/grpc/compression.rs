@@ -3,8 +3,8 @@
 use std::io::Write;
 
 use futures_util::future::join_all;
-use quorumlog::protocol::grpc::{self, Code};
 use quorumlog_drills::wire;
+use quorumlog_protocol::grpc::{self, Code};
 
 use super::renewal::create_group;
 use super::{GROUP, TOPIC, client, ids, start};

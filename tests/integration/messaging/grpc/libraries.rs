@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use quorumlog::protocol::grpc::{self, AddressScheme, Code, Message, SystemProperties};
 use quorumlog_drills::simulator;
+use quorumlog_protocol::grpc::{self, AddressScheme, Code, Message, SystemProperties};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 

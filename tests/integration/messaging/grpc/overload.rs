@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use futures_util::stream;
-use quorumlog::protocol::grpc::{Code, SendMessageRequest, SendMessageResponse};
+use quorumlog_protocol::grpc::{Code, SendMessageRequest, SendMessageResponse};
 use tokio::time::Instant;
 
 use super::{GROUP, TOPIC, client, plain, start, stored};

@@ -1,8 +1,8 @@
 //! Renewal for push consumers: a lost response is repeated soon, and a slow consumer is not
 //! disturbed.
 
-use quorumlog::protocol::grpc;
 use quorumlog_drills::simulator;
+use quorumlog_protocol::grpc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
 use tokio::time::{Instant, timeout};
 

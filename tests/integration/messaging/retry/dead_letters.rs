@@ -1,10 +1,10 @@
 //! The requests that list, resend and purge dead letters.
 
-use quorumlog::protocol::codes::request::{
+use quorumlog_protocol::codes::request::{
     LIST_DEAD_LETTERS as LIST, PURGE_DEAD_LETTERS as PURGE, RESEND_DEAD_LETTERS as RESEND,
 };
-use quorumlog::protocol::codes::response::NO_PERMISSION;
-use quorumlog::protocol::grpc::Code;
+use quorumlog_protocol::codes::response::NO_PERMISSION;
+use quorumlog_protocol::grpc::Code;
 
 use crate::common::grpc::{self, Client};
 use crate::common::prelude::*;

@@ -26,7 +26,7 @@ pub(super) async fn until_agreed(apart: &Pair, cluster: &Cluster, fronts: usize)
 async fn a_removed_voter_leaves_the_routes() {
     let (apart, mut cluster) = start(4).await;
     let (leader, removed) = (cluster.connect_leader().await, cluster.followers().await[0]);
-    let request = Frame::request(quorumlog::protocol::codes::request::SET_VOTER)
+    let request = Frame::request(quorumlog_protocol::codes::request::SET_VOTER)
         .with("node", format!("n{removed}"))
         .with("votes", false);
     until_ok("the voter is removed", async || {
@@ -67,7 +67,7 @@ async fn a_node_in_maintenance_leaves_the_routes_of_both_name_servers() {
     let (apart, cluster) = start(3).await;
     let at = cluster.leader().await;
     for (begins, count) in [(true, 4), (false, 6)] {
-        let request = Frame::request(quorumlog::protocol::codes::request::SET_MAINTENANCE)
+        let request = Frame::request(quorumlog_protocol::codes::request::SET_MAINTENANCE)
             .with("node", format!("n{at}"))
             .with("begins", begins);
         call_ok(&cluster.connect(at).await, request).await;

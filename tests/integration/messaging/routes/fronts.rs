@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use quorumlog::protocol::codes::request::SET_MAINTENANCE;
 use quorumlog_drills::wire::Route;
+use quorumlog_protocol::codes::request::SET_MAINTENANCE;
 
 use super::agreement::{start, until_agreed};
 use super::{PATIENCE, TOPIC, front, route_at};

@@ -2,9 +2,9 @@
 //! connects to one node, and to another one after a failure.
 
 use bytes::BytesMut;
-use quorumlog::protocol::header::LANGUAGE_GO;
 use quorumlog_drills::simulator::{Stream, connect};
 use quorumlog_drills::wire::{self, HeaderKind, decode_records};
+use quorumlog_protocol::header::LANGUAGE_GO;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{PATIENCE, TOPIC, route_at};

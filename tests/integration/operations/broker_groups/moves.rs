@@ -1,9 +1,9 @@
-//! The procedures of `quorumlog::migration` between quorumlog groups, on virtual time.
+//! The procedures of `quorumlog_migration` between quorumlog groups, on virtual time.
 
 mod fixture;
 
-use quorumlog::client::Request;
-use quorumlog::migration::{self, MoveError};
+use quorumlog_broker::client::Request;
+use quorumlog_migration::{self as migration, MoveError};
 
 use self::fixture::{Client, NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;

@@ -1,6 +1,6 @@
 //! Reports of the losses that retention and limits permit.
 
-use quorumlog::protocol::codes::request::GET_CONSUME_STATS;
+use quorumlog_protocol::codes::request::GET_CONSUME_STATS;
 
 use crate::common::prelude::*;
 use crate::messaging::retention::{KEYS, displace};

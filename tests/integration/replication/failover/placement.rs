@@ -1,8 +1,8 @@
 //! Preferred leaders and maintenance. The `links` simulation covers handicapped nodes.
 
-use quorumlog::broker::placement::rules::{StopError, may_stop};
-use quorumlog::protocol::codes::{request, response};
+use quorumlog_broker::handlers::placement::rules::{StopError, may_stop};
 use quorumlog_drills::workload::Producers;
+use quorumlog_protocol::codes::{request, response};
 
 use crate::common::grpc;
 use crate::common::prelude::*;

@@ -1,10 +1,10 @@
 //! A follower that is held far behind. Each of its responses is the leader's, or an error that
 //! sends the client elsewhere.
 
-use quorumlog::broker::status::health::{GroupReport, State};
-use quorumlog::protocol::codes::request;
-use quorumlog::protocol::grpc::Code;
+use quorumlog_broker::handlers::status::health::{GroupReport, State};
 use quorumlog_chaos::requests::Subject;
+use quorumlog_protocol::codes::request;
+use quorumlog_protocol::grpc::Code;
 use tokio::task::JoinSet;
 
 use crate::common::grpc;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::select_all;
-use quorumlog::protocol::codes::request;
+use quorumlog_protocol::codes::request;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 

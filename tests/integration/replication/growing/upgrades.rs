@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use quorumlog::broker::status::health::{GroupReport, NodeReport, State};
-use quorumlog::protocol::codes::request::{CONTROLLER_ELECT_MASTER, FINALIZE_UPGRADE};
-use quorumlog::protocol::codes::response::{INVALID_PARAMETER, NO_PERMISSION, SYSTEM_BUSY};
+use quorumlog_broker::handlers::status::health::{GroupReport, NodeReport, State};
 use quorumlog_drills::wire::{Identity, Signer};
+use quorumlog_protocol::codes::request::{CONTROLLER_ELECT_MASTER, FINALIZE_UPGRADE};
+use quorumlog_protocol::codes::response::{INVALID_PARAMETER, NO_PERMISSION, SYSTEM_BUSY};
 use quorumlog_sim::scripted::FREE_BYTES;
 
 use super::{BROKER, Sent, TOPIC, first_message, group_keys};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use prost::Message;
-use quorumlog::protocol::grpc::SendMessageRequest;
+use quorumlog_protocol::grpc::SendMessageRequest;
 use tokio::time::timeout;
 
 use super::MIB;

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::stream;
 use prost::Message;
-use quorumlog::protocol::grpc::{Encoding, PATH_PREFIX, SendMessageRequest, Status};
+use quorumlog_protocol::grpc::{Encoding, PATH_PREFIX, SendMessageRequest, Status};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

@@ -3,8 +3,8 @@
 
 use futures_util::stream;
 use prost::Message;
-use quorumlog::protocol::grpc::{self, Code};
 use quorumlog_chaos::requests::Subject;
+use quorumlog_protocol::grpc::{self, Code};
 
 use super::{CONTENT, FOREIGN};
 use crate::common::grpc::{Client, address, framed, message, named, poll};
@@ -16,7 +16,7 @@ const OF_TOPIC: [&str; 2] = ["SendMessage", "QueryRoute"];
 const OF_GROUP: [&str; 2] = ["Heartbeat", "NotifyClientTermination"];
 
 pub fn methods() -> Vec<&'static str> {
-    let source = include_str!("../../../../src/server/grpc/methods.rs");
+    let source = include_str!("../../../../src/broker/src/server/grpc/methods.rs");
     let table = source
         .split_once("unary! {")
         .unwrap()

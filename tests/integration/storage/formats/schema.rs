@@ -13,7 +13,12 @@ use quorumlog_raft::env::recorded;
 use crate::architecture::sources;
 
 /// Folders of `src` whose types no node stores or receives from another node.
-const UNFROZEN: [&str; 4] = ["cli/", "import/", "migration/", "server/web/"];
+const UNFROZEN: [&str; 4] = [
+    "cli/",
+    "migration/",
+    "broker/src/import/",
+    "broker/src/server/web/",
+];
 /// Separates the fields of one definition.
 const INDENT: &str = "\n    ";
 

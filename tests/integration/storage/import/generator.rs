@@ -6,8 +6,8 @@ use std::io::{BufWriter, Write};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use bytes::{BufMut, BytesMut};
-use quorumlog::protocol::message::{NewRecord, fill_in, push_property};
 use quorumlog_drills::simulator::wall_ms;
+use quorumlog_protocol::message::{NewRecord, fill_in, push_property};
 use serde_json::{Map, json};
 
 use super::fixture::Site;

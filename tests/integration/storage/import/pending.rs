@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quorumlog::config::Config;
-use quorumlog::import::{BrokerConf, Import};
+use quorumlog_broker::import::{BrokerConf, Import};
+use quorumlog_config::Config;
 use quorumlog_drills::simulator::wall_ms;
 use quorumlog_raft::env::{Clock, Env};
 

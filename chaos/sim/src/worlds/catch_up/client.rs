@@ -7,11 +7,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorumlog::broker::status::health::GroupReport;
-use quorumlog::protocol::codes::request;
+use quorumlog_broker::handlers::status::health::GroupReport;
 use quorumlog_drills::wire::{
     Frame, Message, Pull, Route, SendOutcome, Signer, Topic, WireError, classify,
 };
+use quorumlog_protocol::codes::request;
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorumlog::access::{Credentials, Secret};
-use quorumlog::broker::status::health::{GroupReport, State};
-use quorumlog::config::Config;
+use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_config::Config;
+use quorumlog_protocol::access::{Credentials, Secret};
 
 use super::client::{ANONYMOUS_CODES, Client, INITIAL, Observation, PASSWORD, TOPIC, user};
 use super::plan::{Event, Fault, Plan};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog::protocol::names::pop_retry_topic;
+use quorumlog_protocol::names::pop_retry_topic;
 
 use super::message::Expectation;
 

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use quorumlog::protocol::filter::Filter;
-use quorumlog::protocol::names::DELETED_BEFORE_DELIVERY;
-use quorumlog::store::{Command, ReadLimits, ReadOutcome, Store};
 use quorumlog_drills::wire::{Record, decode_records};
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::names::DELETED_BEFORE_DELIVERY;
+use quorumlog_store::{Command, ReadLimits, ReadOutcome, Store};
 
 use super::grpc_messages;
 use super::ledger::{DROPPED, Ledger, id_of};

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorumlog::config::Config;
-use quorumlog::store::Store;
+use quorumlog_config::Config;
 use quorumlog_raft::env::Files;
+use quorumlog_store::Store;
 
 use super::clients;
 use super::ledger::{Ledger, UNBOUNDED};

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog::protocol::codes::response;
 use quorumlog_drills::rng::Rng;
 use quorumlog_drills::wire::{Message, Pull, Topic};
+use quorumlog_protocol::codes::response;
 use quorumlog_raft::env::faulty::FaultyFiles;
 use tokio::time::sleep;
 

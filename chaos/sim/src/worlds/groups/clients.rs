@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorumlog::protocol::codes::request;
 use quorumlog_drills::rng::Rng;
 use quorumlog_drills::wire::{self, Frame, Topic, WireError, code};
+use quorumlog_protocol::codes::request;
 use tokio::time::sleep;
 
 use super::plan::{Change, TOPICS};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::ops::Range;
 
-use quorumlog::config::Config;
+use quorumlog_config::Config;
 use quorumlog_drills::rng::Rng;
 
 use crate::host::name_server::NAME_SERVER_PORT;

@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 
 use futures_util::future::try_join_all;
-use quorumlog::broker::status::health::NodeReport;
-use quorumlog::protocol::codes::{request, response};
+use quorumlog_broker::handlers::status::health::NodeReport;
 use quorumlog_drills::wire::{FRONT, Frame, Message, Route, WireError};
+use quorumlog_protocol::codes::{request, response};
 
 use super::clients::{call, list_members};
 use super::plan::{GROUP_ADDRESS, STANDALONE, name_server_address};

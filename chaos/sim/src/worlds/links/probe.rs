@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog::broker::status::health::GroupReport;
-use quorumlog::protocol::codes::{request, response};
+use quorumlog_broker::handlers::status::health::GroupReport;
 use quorumlog_drills::wire::{
     Connection, Frame, Message, Pull, Route, SendOptions, Topic, WireError,
 };
+use quorumlog_protocol::codes::{request, response};
 use tokio::time::sleep;
 
 use crate::clients::connect;

@@ -4,8 +4,8 @@ mod placement;
 
 use std::sync::Arc;
 
-use quorumlog::broker::status::health::State;
-use quorumlog::config::Config;
+use quorumlog_broker::handlers::status::health::State;
+use quorumlog_config::Config;
 
 use super::plan::{Event, Plan, Round, links};
 use super::probe::Client;

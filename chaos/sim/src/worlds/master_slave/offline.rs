@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorumlog::node::recover::{self, RecoverError, Recovery};
+use quorumlog_broker::node::recover::{self, RecoverError, Recovery};
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::offline::OfflineError;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use quorumlog::config::Config;
+use quorumlog_config::Config;
 use quorumlog_raft::Committed;
 
 use super::clients::{Observation, Observations, messages_in};

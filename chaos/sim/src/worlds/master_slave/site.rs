@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog::node::role::RoleFiles;
+use quorumlog_broker::node::role::RoleFiles;
 use quorumlog_chaos::offline::{self, Kind};
 use quorumlog_raft::NodeId;
 use quorumlog_raft::env::faulty::FaultyFiles;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog::config::Config;
-use quorumlog::protocol::codes::request;
+use quorumlog_config::Config;
 use quorumlog_drills::wire::{Frame, Message, Topic};
+use quorumlog_protocol::codes::request;
 use tokio::time::sleep;
 
 use super::plan::{Action, Episode, Limits, Plan};

@@ -1,6 +1,6 @@
 //! The parameters of a site failover, and the configurations of its nodes.
 
-use quorumlog::config::Config;
+use quorumlog_config::Config;
 use quorumlog_drills::rng::Rng;
 
 use crate::host::process::{SLOW_HEARTBEATS, broker_config};

@@ -7,11 +7,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog::config::Config;
-use quorumlog::node::recover::{self, RecoverError, Recovery};
-use quorumlog::protocol::codes::response;
+use quorumlog_broker::node::recover::{self, RecoverError, Recovery};
+use quorumlog_config::Config;
 use quorumlog_drills::rng::Rng;
 use quorumlog_drills::wire::{Message, Topic};
+use quorumlog_protocol::codes::response;
 use quorumlog_raft::OldMember;
 use quorumlog_raft::group::Fencing;
 use quorumlog_raft::log::{AddressList, identity_in};

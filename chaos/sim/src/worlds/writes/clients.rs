@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog::protocol::codes::{request, response};
 use quorumlog_drills::rng::Rng;
 use quorumlog_drills::wire::{Connection, Frame, Message};
+use quorumlog_protocol::codes::{request, response};
 use tokio::task::unconstrained;
 use tokio::time::sleep;
 

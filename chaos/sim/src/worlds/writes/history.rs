@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorumlog::store::Store;
 use quorumlog_drills::wire::{Frame, Record};
+use quorumlog_store::Store;
 use todc_utils::{Action, WGLChecker};
 
 use super::model::{ABSENT, Answer, Effect, Operation, Register, Value};

@@ -1,9 +1,9 @@
 //! The metadata that the clients change: the requests for each object, and its value in a store.
 
-use quorumlog::protocol::codes::request as code;
-use quorumlog::store::Store;
 use quorumlog_drills::rng::Rng;
 use quorumlog_drills::wire::{Frame, Topic};
+use quorumlog_protocol::codes::request as code;
+use quorumlog_store::Store;
 use serde_json::json;
 
 use super::model::{ABSENT, Effect, VALUE_MAX, Value};

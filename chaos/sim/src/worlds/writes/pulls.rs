@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog::store::Store;
+use quorumlog_store::Store;
 
 use super::objects::{PULLING, TOPIC};
 use crate::check::counts::Counters;

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use quorumlog::protocol::codes::request as code;
 use quorumlog_drills::rng::Rng;
 use quorumlog_drills::wire::{Connection, Frame, Message, Pull, decode_records};
+use quorumlog_protocol::codes::request as code;
 use tokio::time::sleep;
 
 use super::clients::{Client, RETRY_DELAY, pause};

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog::protocol::codes::request;
 use quorumlog_drills::wire::{Connection, Frame, Message, SendOutcome, Topic, classify};
+use quorumlog_protocol::codes::request;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 

@@ -1,5 +1,6 @@
+use quorumlog_config::ReplicaConfig;
+
 use super::*;
-use crate::config::ReplicaConfig;
 
 const KEYS: ReplicaConfig = ReplicaConfig {
     in_sync: 1,
@@ -59,7 +60,7 @@ fn read(text: &str) -> ReplicaConfig {
 /// brokers.
 #[test]
 fn the_policy_matches_rocketmqs_truth_table() {
-    let table = include_str!("../../../tests/conf/truth-table.txt");
+    let table = include_str!("../../../../../tests/conf/truth-table.txt");
     let rows = table.lines().filter(|line| !line.starts_with('#'));
     let mut checked = 0;
     for row in rows {
@@ -74,7 +75,7 @@ fn the_policy_matches_rocketmqs_truth_table() {
         };
         // The parser, not `ReplicaConfig`, applies the role.
         let (copies, in_sync_min) = if keys.starts_with("brokerRole=") {
-            let config = crate::config::Config::parse(&keys.replace(' ', "\n"), "b.conf");
+            let config = quorumlog_config::Config::parse(&keys.replace(' ', "\n"), "b.conf");
             let acks = config.unwrap().acks;
             (acks.copies, acks.in_sync_min)
         } else {

@@ -1,9 +1,8 @@
 //! Coalesces concurrent read barriers into one log write.
 
+use quorumlog_api::Refusal;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-
-use crate::api::Refusal;
 
 /// Holds the start time of the latest barrier write that succeeded.
 #[derive(Default)]

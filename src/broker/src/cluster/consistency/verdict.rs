@@ -3,11 +3,11 @@
 //! The probes, the router, the name server and the logins all use this verdict. The node also
 //! announces it to its peers, whose routes follow it.
 
+use quorumlog_api::{self as api, reasons};
 use quorumlog_raft::Refusal as LogRefusal;
 use quorumlog_raft::group::Progress;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
-use crate::api::{self, reasons};
 use crate::cluster::endpoint::authorizer::Knowledge;
 
 /// The inputs of a [`ServingVerdict`].

@@ -13,13 +13,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use quorumlog_api::limits::ClaimedIdentity;
+use quorumlog_api::{Caller, Cause, Login, Refusal};
+use quorumlog_config::AuthConfig;
+use quorumlog_protocol::access::{Denied, Grant, Secret, User, Users};
+use quorumlog_protocol::remarks::LOGIN_FAILED;
 use tokio::sync::watch;
-
-use crate::access::{Denied, Grant, Secret, User, Users};
-use crate::api::{Caller, Cause, Login, Refusal};
-use crate::config::AuthConfig;
-use crate::limits::ClaimedIdentity;
-use crate::protocol::remarks::LOGIN_FAILED;
 
 /// Returns the refusal of every failed login. It does not reveal whether the user exists.
 fn login_failed() -> Refusal {

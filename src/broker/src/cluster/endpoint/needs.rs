@@ -4,16 +4,16 @@
 //! request that names a message by its position is checked again by its handler, against the topic
 //! of that message.
 
-use serde::Deserialize;
-
-use crate::access::{Actions, Denied, Grant, Kind};
-use crate::api::{
+use quorumlog_api::{
     BatchAckRequest, ClientRequest, DeadLetterRequest, PopSource, RenewRequest, RouteRequest,
 };
+use quorumlog_protocol::access::{Actions, Denied, Grant, Kind};
+use quorumlog_protocol::body::deletions::{GroupDeletions, TopicDeletions};
+use quorumlog_protocol::body::{LockBatch, TopicSettings, from_json};
+use quorumlog_protocol::names;
+use serde::Deserialize;
+
 use crate::cluster::request::Request;
-use crate::protocol::body::deletions::{GroupDeletions, TopicDeletions};
-use crate::protocol::body::{LockBatch, TopicSettings, from_json};
-use crate::protocol::names;
 
 /// Checks that a user has the rights for a request.
 pub(crate) type Rule = fn(&Request, &Grant<'_>) -> AccessResult;

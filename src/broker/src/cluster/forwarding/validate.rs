@@ -1,7 +1,8 @@
 //! Checks of the requests that a peer sends to this node.
 
+use quorumlog_store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
+
 use super::wire::{BATCH_WRITES_MAX, PeerRequest, WireError};
-use crate::store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
 
 /// The highest deadline in ms, and the highest number of a write. Arithmetic on it cannot overflow.
 const NUMBER_MAX: u64 = 1 << 53;

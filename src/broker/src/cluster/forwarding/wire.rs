@@ -10,16 +10,16 @@ use std::sync::Arc;
 
 use bincode::Options;
 use bytes::{Buf, Bytes};
+use quorumlog_api::{Caller, ClientRequest, ClientResponse, LogPoint, Outcome, Refusal};
 use quorumlog_raft::CALL_BYTES_MAX;
+use quorumlog_store::{ForwardedId, WriteId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::api::{Caller, ClientRequest, ClientResponse, LogPoint, Outcome, Refusal};
 use crate::cluster::clock::{LogTime, PeerTime};
 use crate::cluster::request::{RESPONSE_MARGIN, Request};
 use crate::cluster::stats::downtime::Ledger;
 use crate::cluster::stream::{CopyResult, PassId, Stall};
-use crate::store::{ForwardedId, WriteId};
 
 const VERSION: u8 = 1;
 /// The length in bytes of a peer message's prefix: the version byte and the header's length
@@ -50,7 +50,7 @@ pub(crate) enum PeerRequest<R = ClientRequest> {
     Batch(Batch<R>),
 }
 
-quorumlog_raft::tagged!(PeerRequest<R> {
+quorumlog_tagged::tagged!(PeerRequest<R> {
     0 => Forward(request, forwarded),
     1 => OpenPass(pass),
     2 => Time,
@@ -121,7 +121,7 @@ pub(crate) enum PeerAnswer {
     Downtime(Option<Ledger>),
 }
 
-quorumlog_raft::tagged!(PeerAnswer {
+quorumlog_tagged::tagged!(PeerAnswer {
     0 => Served { applied, outcome },
     1 => NotServed,
     2 => Pass(result),
@@ -271,7 +271,7 @@ impl PeerAnswer {
             return encoded;
         }
         // The records keep their reservation until the copy is sent.
-        crate::limits::holding(encoded, payload)
+        quorumlog_api::limits::holding(encoded, payload)
     }
 
     pub fn decode(bytes: Bytes) -> Result<PeerAnswer, WireError> {
@@ -294,12 +294,12 @@ impl PeerAnswer {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_api::{Cause, PeekResponse, SendRequest};
+    use quorumlog_protocol::frame::{Frame, Reply};
     use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_store::Deadline;
 
     use super::*;
-    use crate::api::{Cause, PeekResponse, SendRequest};
-    use crate::protocol::frame::{Frame, Reply};
-    use crate::store::Deadline;
 
     const FORWARDED: Forwarded = Forwarded {
         caller: Caller::NODE,

@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorumlog_api::{Caller, ClientRequest, ClientResponse, NodeReportRequest};
 use quorumlog_raft::NodeId;
+use quorumlog_store::{Deadline, ForwardedId};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::api::{Caller, ClientRequest, ClientResponse, NodeReportRequest};
 use crate::cluster::Cluster;
 use crate::cluster::request::{RESPONSE_MARGIN, Request};
-use crate::store::{Deadline, ForwardedId};
 
 /// The timeout of a query to all peers.
 pub(crate) const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_api::limits::Limits;
+use quorumlog_config::Config;
 use quorumlog_raft::Group;
 use quorumlog_raft::tasks::Tasks;
+use quorumlog_store::Store;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -21,9 +24,6 @@ use crate::cluster::proposer::Proposer;
 use crate::cluster::stats::{self, downtime::Downtime, stages::WriteStages};
 use crate::cluster::stream::Stream;
 use crate::cluster::{Cluster, LocalReads};
-use crate::config::Config;
-use crate::limits::Limits;
-use crate::store::Store;
 
 impl Cluster {
     /// Creates the handle and adds its background tasks to `tasks`.

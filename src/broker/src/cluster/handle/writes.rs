@@ -3,18 +3,18 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorumlog_api::{
+    Caller, ClientRequest, ClientResponse, LogPoint, Owner, ProposeRequest, Refusal, Responder,
+};
 use quorumlog_raft::{Refusal as LogRefusal, WriteKind};
+use quorumlog_store::Command;
+use quorumlog_store::format::codec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::api::{
-    Caller, ClientRequest, ClientResponse, LogPoint, Owner, ProposeRequest, Refusal, Responder,
-};
 use crate::cluster::Cluster;
 use crate::cluster::request::{Request, SMALL_WRITE_BYTES};
 use crate::cluster::stream::OpenWrite;
-use crate::store::Command;
-use crate::store::format::codec;
 
 impl Cluster {
     /// Returns whether this node is the leader and may propose a write of this kind now.

@@ -1,10 +1,10 @@
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use quorumlog_raft::{EntryId, Refusal as LogRefusal};
+use quorumlog_store::format::entry::encode_outcomes;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::store::format::entry::encode_outcomes;
 
 /// A log whose entries are completed by the test.
 struct FakeLog {

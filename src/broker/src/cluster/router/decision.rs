@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use quorumlog_api::Refusal;
 use quorumlog_raft::{NodeId, Refusal as LogRefusal};
 
-use crate::api::Refusal;
 use crate::cluster::Leadership;
 use crate::cluster::endpoint::{Merge, Placement};
 use crate::cluster::stream::Stall;

@@ -9,10 +9,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_api::Refusal;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep};
 
-use crate::api::Refusal;
 use crate::cluster::endpoint::{Audience, Endpoint};
 use crate::cluster::request::Request;
 

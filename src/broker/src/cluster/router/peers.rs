@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_api::limits::{Pacer, Priority, SendOrigin};
+use quorumlog_api::{Caller, ClientRequest, Outcome, REPLY_WITHIN, Refusal};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, NodeName};
 use tokio::sync::{Mutex, oneshot};
@@ -13,7 +15,6 @@ use super::Router;
 use super::pass::Pass;
 use super::reads::ReplyTo;
 use super::writes::CopyOrigin;
-use crate::api::{Caller, ClientRequest, Outcome, REPLY_WITHIN, Refusal};
 use crate::cluster::endpoint::Handler;
 use crate::cluster::forwarding::validate;
 use crate::cluster::forwarding::wire::{
@@ -21,7 +22,6 @@ use crate::cluster::forwarding::wire::{
 };
 use crate::cluster::request::Request;
 use crate::cluster::stream::CopyResult;
-use crate::limits::{Pacer, Priority, SendOrigin};
 
 const UNANSWERED: &str = "the leader did not answer";
 const INLINE_BYTES_MAX: usize = 64 * 1024;

@@ -44,6 +44,9 @@ mod parked;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::{Exceeded, Permit, ResponseMemory, UNRESERVED_BYTES_MAX};
+use quorumlog_api::{Cause, ClientChannel, ClientResponse, Outcome, Refusal, Responder};
+use quorumlog_protocol::access::Users;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{CallError, NodeId, Refusal as LogRefusal, View, WriteKind, poll_once};
@@ -52,12 +55,9 @@ use tokio::time::Instant;
 
 use super::decision::{AfterRead, NodeState, ReadHistory, ReadStep, after_read, next_read_step};
 use super::state::{Router, begin};
-use crate::access::Users;
-use crate::api::{Cause, ClientChannel, ClientResponse, Outcome, Refusal, Responder};
 use crate::cluster::endpoint::{Endpoint, Handler, Merge, Placement};
 use crate::cluster::request::Request;
 use crate::cluster::{PEER_QUERY_TIMEOUT, wait_for_change};
-use crate::limits::{Exceeded, Permit, ResponseMemory, UNRESERVED_BYTES_MAX};
 
 /// The interval at which a read that waits for a leader is retried if the Raft view does not
 /// change.

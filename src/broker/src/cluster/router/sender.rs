@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorumlog_api::Refusal;
+use quorumlog_api::limits::Pacer;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{CallError, NodeId, View};
@@ -16,12 +18,10 @@ use super::pass::Pass;
 use super::shape::Shape;
 use super::state::{Router, begin};
 use super::writes::CopyOrigin;
-use crate::api::Refusal;
 use crate::cluster::forwarding::wire::{self, OpenPass};
 use crate::cluster::request::Request;
 use crate::cluster::stream::{CopyResult, PassId, Stall};
 use crate::cluster::{Cluster, wait_for_change};
-use crate::limits::Pacer;
 
 /// The interval at which open writes expire, and at which a pass is tried again while writes wait.
 const TICK: Duration = Duration::from_millis(10);

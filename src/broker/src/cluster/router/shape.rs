@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use quorumlog_api::{ClientRequest, RequestKind};
+use quorumlog_protocol::message::{Properties, property};
 use tokio::time::Instant;
 
-use crate::api::{ClientRequest, RequestKind};
 use crate::cluster::endpoint::{Endpoint, Handler};
 use crate::cluster::forwarding::wire::BATCH_WRITES_MAX;
 use crate::cluster::request::{RESPONSE_MARGIN, Request};
-use crate::protocol::message::{Properties, property};
 
 /// The largest size of the requests of a batch, in bytes. A single
 /// write may exceed it.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use quorumlog_api::{ClientResponse, Outcome, Refusal};
 use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{NodeId, poll_once};
 
 use super::pass::Pass;
 use super::pauses::Pauses;
-use crate::api::{ClientResponse, Outcome, Refusal};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::{Endpoint, Endpoints};

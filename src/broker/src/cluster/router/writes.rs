@@ -17,16 +17,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use quorumlog_api::limits::{Pacer, Permit};
+use quorumlog_api::{AckStatus, ClientRequest, Outcome, REPLY_WITHIN, Refusal, RequestKind};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{NodeId, WriteKind};
+use quorumlog_store::{Command, CommandOutcome, Numbered, WriteOutcome};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::decision::{Admission, admit_write};
 use super::pass::Pass;
 use super::state::{Router, begin};
-use crate::api::{AckStatus, ClientRequest, Outcome, REPLY_WITHIN, Refusal, RequestKind};
 use crate::cluster::PEER_QUERY_TIMEOUT;
 use crate::cluster::endpoint::{Endpoint, Finish, Handler, Prepared};
 use crate::cluster::forwarding::wire::{OpenPass, OpenedPass};
@@ -34,8 +36,6 @@ use crate::cluster::proposer::Written;
 use crate::cluster::request::{Request, SMALL_WRITE_BYTES};
 use crate::cluster::stream::{CopyResult, PassId, Stall};
 use crate::cluster::write::{Change, Write};
-use crate::limits::{Pacer, Permit};
-use crate::store::{Command, CommandOutcome, Numbered, WriteOutcome};
 
 /// The size in bytes above which a batch or a command is prepared outside the runtime.
 const INLINE_BYTES_MAX: usize = 256 * 1024;

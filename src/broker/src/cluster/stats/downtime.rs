@@ -19,9 +19,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorumlog_raft::env::{Clock, Files};
+use quorumlog_store::read_file;
 use serde::{Deserialize, Serialize};
-
-use crate::store::read_file;
 
 /// The age in ms from which a ledger indicates an outage, and not just the sampling interval.
 const STALE_AFTER_MS: u64 = 1000;

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use prometheus::{Histogram, HistogramOpts};
+use quorumlog_api::RequestKind;
+use quorumlog_protocol::codes::request;
+use quorumlog_protocol::message::{Properties, property};
+use quorumlog_protocol::names;
+use quorumlog_store::{CommandOutcome, WriteOutcome};
 
-use crate::api::RequestKind;
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Write};
-use crate::protocol::codes::request;
-use crate::protocol::message::{Properties, property};
-use crate::protocol::names;
-use crate::store::{CommandOutcome, WriteOutcome};
 
 /// The label for topics and groups beyond the series limit. It is not a valid topic or group name.
 pub(crate) const OTHER: &str = "(other)";

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use quorumlog_raft::View;
 use quorumlog_raft::timing::TimeCounter;
+use quorumlog_store::WriteOutcome;
 use tokio::sync::watch::Receiver;
 
 use self::last_client::LastClient;
@@ -19,7 +20,6 @@ use self::metrics::Metrics;
 use self::results::SendResults;
 use self::send_times::SendTimes;
 use super::write::Write;
-use crate::store::WriteOutcome;
 
 /// The statistics of one node since its process started.
 #[derive(Default)]

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use quorumlog_api::{AckStatus, Cause, ClientResponse, Outcome, Refusal};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-
-use crate::api::{AckStatus, Cause, ClientResponse, Outcome, Refusal};
 
 const EXAMPLE_CHARS_MAX: usize = 300;
 
@@ -149,8 +148,9 @@ impl SendResults {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddrV4};
 
+    use quorumlog_api::{Cause, SendResponse};
+
     use super::*;
-    use crate::api::{Cause, SendResponse};
 
     fn stored(status: AckStatus) -> Outcome {
         Ok(ClientResponse::Send(SendResponse {

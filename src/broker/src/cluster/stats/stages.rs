@@ -10,11 +10,11 @@
 use std::time::Duration;
 
 use prometheus::Histogram;
+use quorumlog_api::limits::LogRateLimit;
 use quorumlog_raft::timeline::{Milestone, Timeline};
 use tokio::time::Instant;
 
 use super::metrics::{DISK_SECONDS, histogram};
-use crate::limits::LogRateLimit;
 
 /// The names of the stages, in the order in which a write passes them.
 const STAGES: [&str; 6] = [

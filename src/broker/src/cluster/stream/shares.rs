@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
+use quorumlog_api::REPLY_WITHIN;
 use quorumlog_raft::CALLS_PER_LINK;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::Instant;
-
-use crate::api::REPLY_WITHIN;
 
 /// The writes and the bytes that the sender handles in one round, before other tasks can run.
 pub(super) const ROUND_WRITES: usize = 256;

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use quorumlog_api::{
+    AckRequest, BatchAckRequest, Caller, ClientRequest, ClientResponse, REPLY_WITHIN, SendRequest,
+};
 use tokio::sync::oneshot;
 use tokio::time::advance;
 
 use super::CopyResult::{Applied, Lost, NotProposed, Returned};
 use super::*;
-use crate::api::{
-    AckRequest, BatchAckRequest, Caller, ClientRequest, ClientResponse, REPLY_WITHIN, SendRequest,
-};
 
 const HOLD: Duration = Duration::from_secs(1);
 const DONE: Outcome = Ok(ClientResponse::Done);

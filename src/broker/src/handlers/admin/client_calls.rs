@@ -8,21 +8,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorumlog_api::{Cause, ClientChannel, ClientResponse, Refusal, ServerCommand};
+use quorumlog_protocol::access::Actions;
+use quorumlog_protocol::body::{json, offsets};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::header::SentExt;
+use quorumlog_protocol::message::{Record, parse_offset_message_id};
 use tokio::time::Instant;
 
 use super::Admin;
 use super::query_message::message_at;
-use crate::access::Actions;
-use crate::api::{Cause, ClientChannel, ClientResponse, Refusal, ServerCommand};
-use crate::broker::clients::registry;
-use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
-use crate::protocol::body::{json, offsets};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::header::SentExt;
-use crate::protocol::message::{Record, parse_offset_message_id};
+use crate::handlers::clients::registry;
+use crate::handlers::context::errors::truncate_for_remark;
 
 /// Timeout for a consumer's response to an admin request, as in RocketMQ.
 const CONSUMER_TIMEOUT: Duration = Duration::from_secs(10);

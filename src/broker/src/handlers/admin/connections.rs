@@ -5,18 +5,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorumlog_api::{ClientResponse, Refusal};
+use quorumlog_protocol::body::connections::{self, Connection};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::header::language_name;
 use serde_json::{Value, json};
 
 use super::Admin;
-use crate::api::{ClientResponse, Refusal};
-use crate::broker::clients::registry::Connected;
-use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
-use crate::protocol::body::connections::{self, Connection};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
-use crate::protocol::header::language_name;
+use crate::handlers::clients::registry::Connected;
+use crate::handlers::context::errors::truncate_for_remark;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(GET_CONSUMER_CONNECTION_LIST => read consumers,

@@ -6,26 +6,26 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_api::{Listener, Refusal};
+use quorumlog_protocol::body::stats::{
+    self, ConsumeStats, DeletedUnread, Progress, QueueEnds, TimeSpan,
+};
+use quorumlog_protocol::body::{MessageQueue, connections};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::frame::{FRAME_BYTES_MAX, Reply};
+use quorumlog_protocol::message::{Record, split_records, tags_code};
+use quorumlog_protocol::names::pop_retry_topic;
+use quorumlog_store::{QueueLag, ReadLimits, ReadOutcome, Store, StoreError};
 use serde_json::json;
 use tokio::sync::MutexGuard;
 
 use super::Admin;
 use super::rates::{own_rate, served_by_others};
-use crate::api::{Listener, Refusal};
-use crate::broker::context::errors::{truncate_for_remark, unreadable};
-use crate::broker::context::traffic::RateKey;
 use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
-use crate::protocol::body::stats::{
-    self, ConsumeStats, DeletedUnread, Progress, QueueEnds, TimeSpan,
-};
-use crate::protocol::body::{MessageQueue, connections};
-use crate::protocol::codes::response;
-use crate::protocol::filter::Filter;
-use crate::protocol::frame::{FRAME_BYTES_MAX, Reply};
-use crate::protocol::message::{Record, split_records, tags_code};
-use crate::protocol::names::pop_retry_topic;
-use crate::store::{QueueLag, ReadLimits, ReadOutcome, Store, StoreError};
+use crate::handlers::context::errors::{truncate_for_remark, unreadable};
+use crate::handlers::context::traffic::RateKey;
 
 /// The time limit of a request for consumption statistics. The limit is long because one message
 /// per queue is read for its timestamp. `mqadmin` times out after 20 s.

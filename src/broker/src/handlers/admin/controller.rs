@@ -6,21 +6,21 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_api::Refusal;
+use quorumlog_config::{Config, node_id};
+use quorumlog_protocol::body::json;
+use quorumlog_protocol::body::replicas::{
+    Epoch, EpochCache, MemberGroup, Replica, SyncState, SyncStates,
+};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
 use quorumlog_raft::group::VoterError;
 use quorumlog_raft::{Level, LevelError, NodeId, NodeName, epoch_of};
 
 use super::Admin;
 use super::ha::addresses;
-use crate::api::Refusal;
 use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
-use crate::config::{Config, node_id};
-use crate::protocol::body::json;
-use crate::protocol::body::replicas::{
-    Epoch, EpochCache, MemberGroup, Replica, SyncState, SyncStates,
-};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(SET_VOTER => action set_voter, Admin(update_cluster)),

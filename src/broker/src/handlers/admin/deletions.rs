@@ -5,19 +5,19 @@
 //! only if the deletion is an operation of its own.
 
 use futures_util::future::join_all;
+use quorumlog_api::{Cause, ClientRequest, Outcome, Refusal};
+use quorumlog_protocol::body::deletions::{GroupDeletions, TopicDeletions};
+use quorumlog_protocol::body::from_json;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::{Frame, Reply};
+use quorumlog_protocol::header::SentExt;
+use quorumlog_protocol::names;
 use tokio::sync::oneshot;
 
 use super::Admin;
 use super::topics::deletable;
-use crate::api::{Cause, ClientRequest, Outcome, Refusal};
 use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
-use crate::protocol::body::deletions::{GroupDeletions, TopicDeletions};
-use crate::protocol::body::from_json;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::{Frame, Reply};
-use crate::protocol::header::SentExt;
-use crate::protocol::names;
 
 /// The most names in one request. All deletions are submitted together, so that no later request of
 /// the connection overtakes one.

@@ -7,26 +7,26 @@ mod resend_rules;
 
 use std::collections::BTreeMap;
 
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_protocol::attributes::Scope;
+use quorumlog_protocol::body::from_json;
+use quorumlog_protocol::body::groups::{GroupSettings, group_table};
+use quorumlog_protocol::body::json;
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::names;
+use quorumlog_protocol::names::QUEUES_MAX;
+use quorumlog_protocol::pop::{RequestMode, SetRequestMode};
+use quorumlog_store::{Command, SubscriptionGroupConfig};
 use serde_json::json;
 
 use super::Admin;
 use super::topics::requested_page;
-use crate::api::{Cause, Refusal};
-use crate::broker::context::attributes::{check_deletion, check_value};
-use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::endpoint::{Endpoint, Prepared, admin};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::protocol::attributes::Scope;
-use crate::protocol::body::from_json;
-use crate::protocol::body::groups::{GroupSettings, group_table};
-use crate::protocol::body::json;
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
-use crate::protocol::names;
-use crate::protocol::names::QUEUES_MAX;
-use crate::protocol::pop::{RequestMode, SetRequestMode};
-use crate::store::{Command, SubscriptionGroupConfig};
+use crate::handlers::context::attributes::{check_deletion, check_value};
+use crate::handlers::context::errors::truncate_for_remark;
 
 /// Maximum size in bytes of a consumer group's settings as JSON. Every pull copies them.
 const SETTINGS_BYTES_MAX: usize = 4 * 1024;

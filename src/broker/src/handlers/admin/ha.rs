@@ -5,18 +5,18 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_api::Refusal;
+use quorumlog_config::{BrokerRole, check_address};
+use quorumlog_protocol::body::json;
+use quorumlog_protocol::body::replicas::{HaConnection, HaStatus};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
 use quorumlog_raft::log::{base_name, supersedes};
 use quorumlog_raft::{NodeId, Role, candidate_of, is_remote};
 
 use super::Admin;
-use crate::api::Refusal;
 use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
-use crate::config::{BrokerRole, check_address};
-use crate::protocol::body::json;
-use crate::protocol::body::replicas::{HaConnection, HaStatus};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(EXCHANGE_BROKER_HA_INFO => read async add_slave, Peer, FreshRead),

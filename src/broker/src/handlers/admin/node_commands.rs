@@ -1,17 +1,17 @@
 //! The commands that a node writes on its own behalf, such as the creation of a consumer group for
 //! a heartbeat. They take the same path to the log as the writes of its clients.
 
+use quorumlog_api::{Cause, ClientResponse, Owner, ProposeRequest, Refusal, RequestKind};
+use quorumlog_protocol::names::is_retry_topic;
 use quorumlog_raft::{NodeId, WriteKind};
+use quorumlog_store::Command;
+use quorumlog_store::format::codec;
 
 use super::Admin;
-use crate::api::{Cause, ClientResponse, Owner, ProposeRequest, Refusal, RequestKind};
-use crate::broker::context::queue_limit;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::protocol::names::is_retry_topic;
-use crate::store::Command;
-use crate::store::format::codec;
+use crate::handlers::context::queue_limit;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint::write(
     RequestKind::Propose,
@@ -60,8 +60,9 @@ fn is_follower_command(command: &Command, from: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_store::TopicConfig;
+
     use super::*;
-    use crate::store::TopicConfig;
 
     #[test]
     fn a_peer_may_propose_only_the_commands_of_a_follower() {

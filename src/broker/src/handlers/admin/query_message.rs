@@ -8,21 +8,21 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_api::{Listener, Outcome, Refusal};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::{FRAME_BYTES_MAX, Reply};
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::is_pending_topic;
+use quorumlog_protocol::remarks::MESSAGE_MISSING;
+use quorumlog_protocol::request::QueryMessage;
+use quorumlog_store::{KeyKind, KeyQuery, KeySearch, ReadLimits, Store};
 use tokio::time::Instant;
 
 use super::Admin;
-use crate::api::{Listener, Outcome, Refusal};
-use crate::broker::context::errors::unreadable;
-use crate::broker::context::key_search;
 use crate::cluster::endpoint::{Endpoint, admin, needs};
 use crate::cluster::request::Request;
-use crate::protocol::codes::response;
-use crate::protocol::frame::{FRAME_BYTES_MAX, Reply};
-use crate::protocol::message::Record;
-use crate::protocol::names::is_pending_topic;
-use crate::protocol::remarks::MESSAGE_MISSING;
-use crate::protocol::request::QueryMessage;
-use crate::store::{KeyKind, KeyQuery, KeySearch, ReadLimits, Store};
+use crate::handlers::context::errors::unreadable;
+use crate::handlers::context::key_search;
 
 /// Time for which a query by key waits for a majority. It is long because the Java client treats
 /// every error as "not found". That client times out after 18 s.

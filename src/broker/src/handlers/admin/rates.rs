@@ -3,19 +3,20 @@
 
 use std::time::Duration;
 
-use super::Admin;
-use crate::api::{
+use quorumlog_api::{
     ClientRequest, ClientResponse, DeliveryRateRequest, Listener, Outcome, Refusal, RequestKind,
 };
-use crate::broker::context::Context;
-use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::context::traffic::RateKey;
+use quorumlog_protocol::body::json;
+use quorumlog_protocol::body::stats::{Rate, Rates};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
+
+use super::Admin;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin};
 use crate::cluster::request::Request;
-use crate::protocol::body::json;
-use crate::protocol::body::stats::{Rate, Rates};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
+use crate::handlers::context::Context;
+use crate::handlers::context::errors::truncate_for_remark;
+use crate::handlers::context::traffic::RateKey;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     Endpoint::read(

@@ -3,20 +3,20 @@
 //! By default, a consumer receives the new offset in the reply to its next pull. With
 //! `useServerSideResetOffset=false`, the leader sends the offsets to its connected consumers.
 
+use quorumlog_api::{Language, Listener, Outcome, Refusal, RequestKind, ServerCommand};
+use quorumlog_protocol::body::{MessageQueue, offsets};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::header::SentExt;
+use quorumlog_protocol::names::QUEUES_MAX;
+use quorumlog_protocol::request::ResetOffset;
 use quorumlog_raft::WriteKind;
+use quorumlog_store::{Command, CommandOutcome, StoreError, WriteOutcome};
 
 use super::Admin;
-use crate::api::{Language, Listener, Outcome, Refusal, RequestKind, ServerCommand};
-use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::cluster::request::Request;
-use crate::protocol::body::{MessageQueue, offsets};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::header::SentExt;
-use crate::protocol::names::QUEUES_MAX;
-use crate::protocol::request::ResetOffset;
-use crate::store::{Command, CommandOutcome, StoreError, WriteOutcome};
+use crate::handlers::context::errors::truncate_for_remark;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint {
     outcome_bytes: QUEUES_MAX as usize * size_of::<(i32, i64)>(),

@@ -2,18 +2,18 @@
 //!
 //! Changes are stored in the log, so they apply to every node and override its configuration file.
 
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_config::live::{OVERRIDDEN, as_properties, read_changes};
+use quorumlog_config::{PREFERRED_LEADER, node_id};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
 use quorumlog_raft::{NodeId, NodeName};
+use quorumlog_store::Command;
 use serde_json::json;
 
 use super::Admin;
-use crate::api::{Cause, Refusal};
 use crate::cluster::endpoint::{Endpoint, Prepared, admin};
 use crate::cluster::request::Request;
-use crate::config::live::{OVERRIDDEN, as_properties, read_changes};
-use crate::config::{PREFERRED_LEADER, node_id};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
-use crate::store::Command;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(UPDATE_BROKER_CONFIG => write update_config, Admin(update_cluster)),

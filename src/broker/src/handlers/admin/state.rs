@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::broker::clients::Clients;
-use crate::broker::context::{Context, impl_feature};
-use crate::broker::pending::Pending;
-use crate::broker::retention::Retention;
+use crate::handlers::clients::Clients;
+use crate::handlers::context::{Context, impl_feature};
+use crate::handlers::pending::Pending;
+use crate::handlers::retention::Retention;
 
 pub(crate) struct Admin {
     pub(super) context: Arc<Context>,

@@ -2,25 +2,25 @@
 //!
 //! System topics cannot be changed by request. Automatic creation on the first send is in `send`.
 
+use quorumlog_api::{Cause, Refusal, RequestKind};
+use quorumlog_config::Config;
+use quorumlog_protocol::body::{TopicSettings, from_json, json, topic_list, topic_table};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::names;
+use quorumlog_protocol::names::QUEUES_MAX;
+use quorumlog_protocol::request::CreateTopic;
 use quorumlog_raft::WriteKind;
+use quorumlog_store::format::command::merge_topic_attributes;
+use quorumlog_store::{Command, TopicConfig};
 use serde::Deserialize;
 
 use super::Admin;
-use crate::api::{Cause, Refusal, RequestKind};
-use crate::broker::context::topic_settings::settings;
-use crate::broker::context::{attributes, support};
-use crate::broker::retention::deletion::delete_expired;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
 use crate::cluster::request::Request;
-use crate::config::Config;
-use crate::protocol::body::{TopicSettings, from_json, json, topic_list, topic_table};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::names;
-use crate::protocol::names::QUEUES_MAX;
-use crate::protocol::request::CreateTopic;
-use crate::store::format::command::merge_topic_attributes;
-use crate::store::{Command, TopicConfig};
+use crate::handlers::context::topic_settings::settings;
+use crate::handlers::context::{attributes, support};
+use crate::handlers::retention::deletion::delete_expired;
 
 /// All permission bits: read 4, write 2, inherit 1.
 const PERM_BITS: u32 = 7;

@@ -4,26 +4,26 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorumlog_api::{ClientResponse, Outcome, Refusal, RequestKind};
+use quorumlog_protocol::access::Actions;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::message::{Record, parse_offset_message_id, property, push_property};
+use quorumlog_protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC};
 use quorumlog_raft::WriteKind;
+use quorumlog_store::{Half, KeySearch, WriteOutcome};
 use serde_json::{Value, json};
 
 use super::Admin;
 use super::query_message::message_at;
-use crate::access::Actions;
-use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
-use crate::broker::context::Proposing;
-use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::pending::capacity;
-use crate::broker::pending::delivery::{self, PIPELINE};
-use crate::broker::pending::transactions::{self, Resolution};
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::message::{Record, parse_offset_message_id, property, push_property};
-use crate::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::{Half, KeySearch, WriteOutcome};
+use crate::handlers::context::Proposing;
+use crate::handlers::context::errors::truncate_for_remark;
+use crate::handlers::pending::capacity;
+use crate::handlers::pending::delivery::{self, PIPELINE};
+use crate::handlers::pending::transactions::{self, Resolution};
 
 /// Maximum number of producer groups in a listing.
 const GROUPS_MAX: usize = 1_000;

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use quorumlog_api::limits::LogRateLimit;
+use quorumlog_protocol::access::Change;
 use quorumlog_raft::LogReader;
+use quorumlog_store::Command;
+use quorumlog_store::format::describe::{Described, describe};
 
-use crate::access::Change;
-use crate::broker::context::Context;
-use crate::limits::LogRateLimit;
-use crate::store::Command;
-use crate::store::format::describe::{Described, describe};
+use crate::handlers::context::Context;
 
 /// The number of entries that one blocking call reads.
 const STEP_ENTRIES: usize = 64;

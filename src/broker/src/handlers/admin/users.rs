@@ -2,25 +2,25 @@
 
 use std::time::Duration;
 
+use quorumlog_api::limits::LogRateLimit;
+use quorumlog_api::{Cause, Principal, REPLY_WITHIN, Refusal, RequestKind};
+use quorumlog_protocol::access::wire::{self, AclInfo, UserInfo};
+use quorumlog_protocol::access::{Change, Credentials, PolicyError, User, Users, password};
+use quorumlog_protocol::body::{from_json, json};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::Reply;
 use quorumlog_raft::WriteKind;
+use quorumlog_store::Command;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::Admin;
 use super::unapplied_users::UnappliedUsers;
-use crate::access::wire::{self, AclInfo, UserInfo};
-use crate::access::{Change, Credentials, PolicyError, User, Users, password};
-use crate::api::{Cause, Principal, REPLY_WITHIN, Refusal, RequestKind};
-use crate::broker::context::Proposing;
 use crate::cluster::endpoint::authorizer::Knowledge;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
 use crate::cluster::request::Request;
 use crate::cluster::{VERDICT_INTERVAL, wait_for_change};
-use crate::limits::LogRateLimit;
-use crate::protocol::body::{from_json, json};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::store::Command;
+use crate::handlers::context::Proposing;
 
 /// The time for which a node that has replayed its log waits for the leader to create its initial
 /// users.

@@ -4,15 +4,15 @@
 //! whichever node they ask. Each node knows only the clients that send it heartbeats, so the lists
 //! of all nodes are merged.
 
+use quorumlog_api::{
+    Caller, Cause, ClientRequest, ClientResponse, ConsumerListRequest, Outcome, RequestKind,
+};
 use tokio::time::Instant;
 
 use super::Clients;
-use crate::api::{
-    Caller, Cause, ClientRequest, ClientResponse, ConsumerListRequest, Outcome, RequestKind,
-};
-use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
 use crate::cluster::request::Request;
+use crate::handlers::context::errors::truncate_for_remark;
 
 pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[Endpoint::read(
     RequestKind::ConsumerList,

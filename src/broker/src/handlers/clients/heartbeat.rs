@@ -7,6 +7,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::Pacer;
+use quorumlog_api::{
+    Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, Refusal, UnregisterRequest,
+};
+use quorumlog_protocol::access::{Actions, Grant};
+use quorumlog_protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat};
+use quorumlog_protocol::names;
+use quorumlog_store::Command;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::Clients;
@@ -14,16 +22,8 @@ use super::membership;
 use super::notifications::{notify_again, notify_members_changed};
 use super::registry::{ClientsError, Location, check_name};
 use super::subscription::compile;
-use crate::access::{Actions, Grant};
-use crate::api::{
-    Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, Refusal, UnregisterRequest,
-};
 use crate::cluster::endpoint::{Endpoint, client, needs};
 use crate::cluster::request::Request;
-use crate::limits::Pacer;
-use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat};
-use crate::protocol::names;
-use crate::store::Command;
 
 pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[
     client!(Heartbeat => read async heartbeat, ThisNode),

@@ -1,8 +1,9 @@
 //! Consumer lag, computed from the committed offsets and the pulls that this node has served.
 
+use quorumlog_protocol::body::MessageModel;
+use quorumlog_store::QueueLag;
+
 use super::Clients;
-use crate::protocol::body::MessageModel;
-use crate::store::QueueLag;
 
 impl Clients {
     /// Returns a group's lag in every queue of the topics in which it has an offset or a

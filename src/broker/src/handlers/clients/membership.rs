@@ -5,6 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_api::{
+    Cause, ClientChannel, ClientRequest, ClientResponse, Listener, MemberRecord, MembersRequest,
+    Outcome, RequestKind, SendRequest,
+};
+use quorumlog_protocol::body::Heartbeat;
+use quorumlog_protocol::message::{Properties, property};
+use quorumlog_protocol::names;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, is_remote};
 use tokio::time::{Instant, sleep};
@@ -12,15 +19,8 @@ use tokio::time::{Instant, sleep};
 use super::Clients;
 use super::notifications::notify_members_changed;
 use super::registry::shared::SharedMembers;
-use crate::api::{
-    Cause, ClientChannel, ClientRequest, ClientResponse, Listener, MemberRecord, MembersRequest,
-    Outcome, RequestKind, SendRequest,
-};
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::request::Request;
-use crate::protocol::body::Heartbeat;
-use crate::protocol::message::{Properties, property};
-use crate::protocol::names;
 
 pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[Endpoint::read(
     RequestKind::Members,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::{ClientChannel, Language, Sdk, ServerCommand};
+use quorumlog_protocol::body::MessageModel;
 use quorumlog_raft::tasks::detach;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Clients;
-use crate::api::{ClientChannel, Language, Sdk, ServerCommand};
-use crate::protocol::body::MessageModel;
 
 /// The delay of the second rebalance notification to a new C++ consumer. See [`notify_again`].
 const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(1);

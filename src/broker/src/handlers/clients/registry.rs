@@ -15,6 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use quorumlog_api::limits::Quota;
+use quorumlog_api::{Caller, ClientChannel, Outcome, ServerCommand};
+use quorumlog_protocol::body::{ConsumeType, ConsumerData, Heartbeat, MessageModel, Subscription};
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::bounds::{ClientsError, check_name};
@@ -23,9 +26,6 @@ use self::group::{Channel, Member, MemberConnection};
 pub(crate) use self::group::{Connected, Location};
 use self::state::{Kind, Registration, State, registrations_of};
 use super::subscription::{Registered, is_by_tag};
-use crate::api::{Caller, ClientChannel, Outcome, ServerCommand};
-use crate::limits::Quota;
-use crate::protocol::body::{ConsumeType, ConsumerData, Heartbeat, MessageModel, Subscription};
 
 /// The time without a heartbeat after which a registration is removed (RocketMQ's
 /// `CHANNEL_EXPIRED_TIMEOUT`).

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_api::Process;
 
 use super::registry::Registry;
 use super::registry::shared::SharedMembers;
-use crate::api::Process;
-use crate::broker::context::{Context, impl_feature};
+use crate::handlers::context::{Context, impl_feature};
 
 pub(crate) struct Clients {
     context: Arc<Context>,

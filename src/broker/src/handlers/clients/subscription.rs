@@ -3,10 +3,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::api::{Cause, Language, PullRequest, Refusal};
-use crate::protocol::body::Subscription;
-use crate::protocol::filter::Filter;
-use crate::protocol::sql::Sql;
+use quorumlog_api::{Cause, Language, PullRequest, Refusal};
+use quorumlog_protocol::body::Subscription;
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::sql::Sql;
 
 /// The maximum length of a filter expression, in bytes. Expressions stay in memory while their
 /// group is connected or their pull waits.

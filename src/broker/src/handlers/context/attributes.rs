@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::errors::truncate_for_remark;
-use crate::api::{Cause, MessageType, Refusal};
-use crate::protocol::attributes::{
+use quorumlog_api::{Cause, MessageType, Refusal};
+use quorumlog_protocol::attributes::{
     self, CLEANUP_POLICY, MESSAGE_TYPE, PRIORITY, QUEUE_TYPE, Scope,
 };
+
+use super::errors::truncate_for_remark;
 
 /// Topic attributes that can be set only when the topic is created, with their defaults.
 const FIXED: [(&str, &str); 2] = [(QUEUE_TYPE, "SimpleCQ"), (CLEANUP_POLICY, "DELETE")];
@@ -108,8 +109,9 @@ pub(crate) fn check_deletion(scope: Scope, key: &str, is_stored: bool) -> Result
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_store::format::command::merge_topic_attributes;
+
     use super::*;
-    use crate::store::format::command::merge_topic_attributes;
 
     fn changed(before: Option<&str>, requested: &str) -> Result<String, String> {
         check_changes(before, requested).map_err(|refusal| refusal.to_string())?;

@@ -16,6 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_api::Refusal;
+use quorumlog_api::limits::Quota;
+use quorumlog_store::StoreError;
 
 use quorumlog_raft::env::WriterMode;
 use quorumlog_raft::sabotage::{self, Sabotage};
@@ -23,10 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::errors::unreadable;
-use crate::api::Refusal;
 use crate::cluster::request::Request;
-use crate::limits::Quota;
-use crate::store::StoreError;
 
 /// The time after which a step of [`DiskReads::query_each`] takes no further item.
 const STEP_TIME: Duration = Duration::from_millis(10);
@@ -278,11 +278,11 @@ mod tests {
 
     use bytes::Bytes;
     use futures_util::FutureExt;
+    use quorumlog_api::limits::Limits;
+    use quorumlog_api::{Caller, ClientChannel, ClientRequest, PullRequest};
+    use quorumlog_protocol::frame::Reply;
 
     use super::*;
-    use crate::api::{Caller, ClientChannel, ClientRequest, PullRequest};
-    use crate::limits::Limits;
-    use crate::protocol::frame::Reply;
     use crate::server::remoting::client::{Client, Cost, Outgoing, ReplySlot};
 
     fn request(client: &Arc<Client>) -> Request {

@@ -1,8 +1,9 @@
 //! Error helpers that handlers share.
 
-use crate::api::{Cause, Refusal};
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_store::StoreError;
+
 use crate::cluster::request::Request;
-use crate::store::StoreError;
 
 /// The maximum number of bytes of a name that a remark quotes.
 const REMARK_NAME_BYTES_MAX: usize = 512;

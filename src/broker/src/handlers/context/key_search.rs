@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use quorumlog_api::Refusal;
+use quorumlog_store::{KeySearch, RunBuilder, Store, StoreError};
 use tokio::time::sleep;
 
 use super::{Context, Feature, Proposing};
-use crate::api::Refusal;
 use crate::cluster::request::Request;
-use crate::store::{KeySearch, RunBuilder, Store, StoreError};
 
 /// The delay between two steps of the builder, which limits its reads to about 10 MiB/s.
 const STEP_PAUSE: Duration = Duration::from_millis(100);

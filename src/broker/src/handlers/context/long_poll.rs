@@ -6,10 +6,9 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use hashbrown::{Equivalent, HashMap};
 use parking_lot::{Mutex, MutexGuard};
+use quorumlog_store::MessageArrivingListener;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
-
-use crate::store::MessageArrivingListener;
 
 /// The queue id that denotes all queues of a topic.
 pub(crate) const ANY_QUEUE: i32 = -1;

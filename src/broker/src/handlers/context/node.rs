@@ -6,7 +6,16 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::RwLock;
+use quorumlog_api::limits::{Charge, Resource, ResponseMemory};
+use quorumlog_api::{Caller, Cause, REPLY_WITHIN, Refusal};
+use quorumlog_config::Config;
+use quorumlog_config::live::Values;
+use quorumlog_protocol::access::Actions;
+use quorumlog_protocol::message::{Record, property};
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::{NodeId, Role};
+use quorumlog_store::{Command, Store, SubscriptionGroupConfig, TopicConfig};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -14,19 +23,10 @@ use super::disk_reads::{DiskReads, ReadClass};
 use super::long_poll::LongPolls;
 use super::queue_limit;
 use super::traffic::Traffic;
-use crate::access::Actions;
-use crate::api::{Caller, Cause, REPLY_WITHIN, Refusal};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::config::Config;
-use crate::config::live::Values;
-use crate::limits::{Charge, Resource, ResponseMemory};
-use crate::protocol::message::{Record, property};
-use crate::protocol::names;
-use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::{Command, Store, SubscriptionGroupConfig, TopicConfig};
 
 /// The time after a start or a partition until every client has sent this node a heartbeat. Clients
 /// refresh routes every 30 s and send heartbeats every 30 s.
@@ -43,7 +43,7 @@ pub(crate) trait Feature: std::ops::Deref<Target = Context> + Send + Sync + 'sta
 /// Implements [`Feature`] for a struct with the field `context`.
 macro_rules! impl_feature {
     ($state:ty) => {
-        impl $crate::broker::context::Feature for $state {}
+        impl $crate::handlers::context::Feature for $state {}
 
         impl std::ops::Deref for $state {
             type Target = Context;

@@ -3,11 +3,12 @@
 //! A `Trim` command lists every queue that has messages, and must fit into one write. The limit
 //! counts a queue from its creation, so it never refuses a send to an existing queue.
 
-use crate::api::Owner;
+use quorumlog_api::Owner;
+use quorumlog_api::limits::{Charge, Exceeded, Resource};
+use quorumlog_protocol::names;
+use quorumlog_store::{Command, TopicConfig};
+
 use crate::cluster::Cluster;
-use crate::limits::{Charge, Exceeded, Resource};
-use crate::protocol::names;
-use crate::store::{Command, TopicConfig};
 
 /// Admits the queues that `commands` add. The write must hold the result until its outcome is
 /// known. Commands that add no queue pass even above the limit.
@@ -52,10 +53,11 @@ fn is_essential(topic: &TopicConfig) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_config::Config;
+    use quorumlog_store::format::codec;
+
     use super::*;
     use crate::cluster::proposer::WRITE_BYTES_MAX;
-    use crate::config::Config;
-    use crate::store::format::codec;
 
     #[test]
     fn only_the_automatic_creation_of_an_essential_topic_is_exempt() {

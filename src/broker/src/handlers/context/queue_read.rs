@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use quorumlog_api::Refusal;
+use quorumlog_api::limits::ResponseMemory;
+use quorumlog_protocol::filter::Filter;
+use quorumlog_store::{Need, ReadLimits, ReadOutcome, ReadRequest, Store, Wait};
 use tokio::time::Instant;
 
 use super::Context;
 use super::errors::unreadable;
-use crate::api::Refusal;
 use crate::cluster::request::Request;
-use crate::limits::ResponseMemory;
-use crate::protocol::filter::Filter;
-use crate::store::{Need, ReadLimits, ReadOutcome, ReadRequest, Store, Wait};
 
 /// The reason why a read has returned no records.
 #[derive(Debug)]

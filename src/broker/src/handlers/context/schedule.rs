@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorumlog_api::Refusal;
 use quorumlog_raft::WriteKind;
 use quorumlog_raft::tasks::Tasks;
 use tokio::time::sleep;
 
 use super::{Feature, Proposing};
-use crate::api::Refusal;
 use crate::cluster::wait_for_change;
 
 /// The delay after a step that has failed or could not run.

@@ -3,11 +3,11 @@
 //! A node lists its features among the settings of its announcement, which version 1.0.0 stores
 //! without reading them. A node that returns to 1.0.0 announces itself again, without the features.
 
+use quorumlog_api::{Cause, Refusal};
 use quorumlog_raft::NodeId;
+use quorumlog_store::NodeInfo;
 
 use super::Context;
-use crate::api::{Cause, Refusal};
-use crate::store::NodeInfo;
 
 /// Version 1.0.0 refuses a message with a priority.
 const PRIORITY_TOPICS: &str = "priorityTopics";

@@ -7,9 +7,9 @@
 //! Setting such a property uses up space that was already counted. Every later copy of an accepted
 //! message thus passes the same check, including a copy that a consumer sends to its retry topic.
 
-use crate::api::{Cause, Refusal};
-use crate::protocol::message::{PROPERTIES_BYTES_MAX, Properties, TOPIC_BYTES_MAX, property};
-use crate::protocol::names::{GROUP_CHARS_MAX, REGION, TOPIC_CHARS_MAX};
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_protocol::message::{PROPERTIES_BYTES_MAX, Properties, TOPIC_BYTES_MAX, property};
+use quorumlog_protocol::names::{GROUP_CHARS_MAX, REGION, TOPIC_CHARS_MAX};
 
 /// `sysFlag` bit: the body is a batch that is stored as one record (`INNER_BATCH_FLAG`).
 const SYS_FLAG_INNER_BATCH: i32 = 1 << 7;
@@ -119,8 +119,9 @@ pub(crate) fn reserved_value<'a>(properties: Properties<'a>, name: &str) -> Opti
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_protocol::message::push_property;
+
     use super::*;
-    use crate::protocol::message::push_property;
 
     /// The names in `MessageConst` of RocketMQ 5.5.0.
     const ALL: &str = "KEYS TAGS WAIT DELAY RETRY_TOPIC ORIGIN_GROUP REAL_TOPIC REAL_QID TRAN_MSG \
@@ -140,7 +141,7 @@ mod tests {
 
     #[test]
     fn every_system_property_is_documented_with_its_treatment() {
-        let page = include_str!("../../../docs/reference/protocol.md");
+        let page = include_str!("../../../../../docs/reference/protocol.md");
         let (_, table) = page.split_once("### System properties").unwrap();
         let rows = table.lines().take_while(|line| !line.starts_with('#'));
         let rows: Vec<_> = rows.filter_map(|row| row.split_once(" | ")).collect();

@@ -1,13 +1,14 @@
 //! Topic limits, the template for automatically created topics, and the wire form of a topic's
 //! settings.
 
+use quorumlog_api::MessageType;
+use quorumlog_config::Config;
+use quorumlog_protocol::body::TopicSettings;
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
+use quorumlog_store::TopicConfig;
+
 use super::attributes;
-use crate::api::MessageType;
-use crate::config::Config;
-use crate::protocol::body::TopicSettings;
-use crate::protocol::names;
-use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
-use crate::store::TopicConfig;
 
 pub(crate) fn settings(topic: &TopicConfig) -> TopicSettings {
     let added = attributes::read(&topic.attributes).into_iter();

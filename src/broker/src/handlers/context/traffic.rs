@@ -8,10 +8,9 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use parking_lot::{Mutex, MutexGuard};
+use quorumlog_store::Store;
+use quorumlog_store::state::counts::Count;
 use tokio::time::Instant;
-
-use crate::store::Store;
-use crate::store::state::counts::Count;
 
 pub(crate) const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// The resolutions of the history, as (stride in samples, samples kept). The rows cover a minute,

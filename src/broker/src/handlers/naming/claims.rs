@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::broker::context::Context;
+use crate::handlers::context::Context;
 
 /// Interval at which a node repeats its claim.
 pub(crate) const CLAIM_INTERVAL: Duration = Duration::from_secs(2);

@@ -4,7 +4,14 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
+use quorumlog_config::live::Values;
+use quorumlog_protocol::body::{RegisteredTopics, cluster_info, topic_list, with_bare_ids};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::permission::{PERM_READ, PERM_READ_WRITE};
 use quorumlog_raft::WriteKind;
+use quorumlog_store::Command;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::Instant;
@@ -15,17 +22,9 @@ use super::registry::{Registrant, TopicRange};
 use super::rule::{LEADER_ID, group_of};
 use super::server::NameServer;
 use super::{key_values, local_group};
-use crate::api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
-use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin, needs};
 use crate::cluster::request::Request;
-use crate::config::live::Values;
-use crate::protocol::body::{RegisteredTopics, cluster_info, topic_list, with_bare_ids};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::permission::{PERM_READ, PERM_READ_WRITE};
-
-use crate::store::Command;
+use crate::handlers::context::errors::truncate_for_remark;
 
 /// Extension field of a registration that sets [`Registrant::lists_all_topics`].
 pub(crate) const ALL_TOPICS: &str = "allTopics";

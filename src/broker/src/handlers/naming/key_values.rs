@@ -2,16 +2,16 @@
 //!
 //! The entries are stored in the local group's log, so all nodes return the same values.
 
+use quorumlog_api::Refusal;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::Reply;
+use quorumlog_store::Command;
 use serde_json::json;
 
-use crate::api::Refusal;
-use crate::broker::context::Context;
-use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::Request;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::store::Command;
+use crate::handlers::context::Context;
+use crate::handlers::context::errors::truncate_for_remark;
 
 /// Maximum size in bytes of one entry in the name server's key-value table: namespace, key and
 /// value together.

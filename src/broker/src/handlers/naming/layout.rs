@@ -7,6 +7,14 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
+use quorumlog_api::{
+    Cause, ClientResponse, GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse, Outcome,
+    RecallRequest, Refusal,
+};
+use quorumlog_protocol::body::RouteBroker;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::names::QUEUES_MAX;
+use quorumlog_protocol::permission::{PERM_READ, PERM_WRITE};
 use tokio::time::{Instant, timeout};
 
 use super::Naming;
@@ -14,18 +22,10 @@ use super::endpoints::{ALLOWS_PARTIAL, GRPC_ADDRESSES, GRPC_REACHABLE, final_if}
 use super::local_group;
 use super::queues::{ANSWER_WITHIN, connector, other_groups};
 use super::server::NameServer;
-use crate::api::{
-    Cause, ClientResponse, GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse, Outcome,
-    RecallRequest, Refusal,
-};
-use crate::broker::context::attributes::message_types;
 use crate::client::{ClientError, Request as Remote};
 use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
-use crate::protocol::body::RouteBroker;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::names::QUEUES_MAX;
-use crate::protocol::permission::{PERM_READ, PERM_WRITE};
+use crate::handlers::context::attributes::message_types;
 
 pub(super) const ENDPOINTS: &[Endpoint<Naming>] = &[client!(Layout => read async layout, ThisNode)];
 

@@ -6,20 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorumlog_api::{Cause, ClientRequest, ClientResponse, GrpcAddresses, Outcome, RouteRequest};
+use quorumlog_config::Config;
+use quorumlog_protocol::body::{RouteBroker, TopicRoute};
+use quorumlog_protocol::names;
 use quorumlog_raft::{NodeId, View};
+use quorumlog_store::{NodeInfo, TopicConfig};
 
 use super::Naming;
 use super::registry::UNREACHABLE_AFTER;
 use super::route::RouteInputs;
 use super::rule;
 use super::system_topics::node_info;
-use crate::api::{Cause, ClientRequest, ClientResponse, GrpcAddresses, Outcome, RouteRequest};
-use crate::broker::context::Context;
 use crate::cluster::request::Request;
-use crate::config::Config;
-use crate::protocol::body::{RouteBroker, TopicRoute};
-use crate::protocol::names;
-use crate::store::{NodeInfo, TopicConfig};
+use crate::handlers::context::Context;
 
 /// Returns the newest settings of a topic that this node has known.
 pub(super) fn topic(node: &Naming, name: &str) -> Option<TopicConfig> {

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use quorumlog_protocol::body::{MessageQueue, RouteBroker};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::names::QUEUES_MAX;
+use quorumlog_protocol::permission::PERM_READ;
 use tokio::time::timeout;
 
 use super::Naming;
 use super::rule::group_of;
 use crate::client::{ClientError, Connector, TopicRoute};
-use crate::protocol::body::{MessageQueue, RouteBroker};
-use crate::protocol::codes::response;
-use crate::protocol::names::QUEUES_MAX;
-use crate::protocol::permission::PERM_READ;
 
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 

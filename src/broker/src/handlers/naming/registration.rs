@@ -14,18 +14,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::Pacer;
+use quorumlog_protocol::body::{self, TopicSettings};
+use quorumlog_protocol::permission::PERM_WRITE;
 use quorumlog_raft::Role;
 use quorumlog_raft::group::Blocker;
+use quorumlog_store::TopicConfig;
 
 use super::local_group::ClusterSnapshot;
 use super::registry::{Membership, TopicRange, UNREACHABLE_AFTER};
 use super::route::RouteInputs;
-use crate::broker::context::Context;
-use crate::broker::context::topic_settings::{is_ordered, settings};
-use crate::limits::Pacer;
-use crate::protocol::body::{self, TopicSettings};
-use crate::protocol::permission::PERM_WRITE;
-use crate::store::TopicConfig;
+use crate::handlers::context::Context;
+use crate::handlers::context::topic_settings::{is_ordered, settings};
 
 /// The maximum number of topics in one request, which keeps its body far below 4 MiB.
 const PART_TOPICS_MAX: usize = 2_000;

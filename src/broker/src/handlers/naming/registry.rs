@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
+use quorumlog_protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
+use quorumlog_protocol::names::FRONT;
+use quorumlog_protocol::permission::PERM_WRITE;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::claims::Claims;
 use super::rule::{self, Condition, Follower, Front, Leader, Queues, group_of};
-use crate::protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
-use crate::protocol::names::FRONT;
-use crate::protocol::permission::PERM_WRITE;
 
 /// Time without contact after which routes avoid a node. It is longer than a restart takes.
 pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);

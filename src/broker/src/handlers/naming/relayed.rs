@@ -5,11 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_protocol::body::RouteBroker;
+use quorumlog_protocol::names;
 use quorumlog_raft::sabotage::{self, Sabotage};
-
-use crate::protocol::body::RouteBroker;
-use crate::protocol::names;
-use crate::store::TopicConfig;
+use quorumlog_store::TopicConfig;
 
 /// The state of a topic at a peer.
 pub(super) struct Relayed {

@@ -12,17 +12,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_api::GrpcAddresses;
+use quorumlog_config::Config;
+use quorumlog_protocol::body::{RouteBroker, TopicRoute};
+use quorumlog_protocol::names::{self, FRONT};
+use quorumlog_protocol::permission::{PERM_INHERIT, PERM_READ, PERM_WRITE};
 use quorumlog_raft::{NodeId, View, is_remote};
+use quorumlog_store::{NodeInfo, TopicConfig};
 
 use super::registry::Membership;
 use super::rule::{self, Condition, Follower, Front, LEADER_ID, Leader, Queues};
-use crate::api::GrpcAddresses;
-use crate::broker::context::topic_settings::is_ordered;
-use crate::config::Config;
-use crate::protocol::body::{RouteBroker, TopicRoute};
-use crate::protocol::names::{self, FRONT};
-use crate::protocol::permission::{PERM_INHERIT, PERM_READ, PERM_WRITE};
-use crate::store::{NodeInfo, TopicConfig};
+use crate::handlers::context::topic_settings::is_ordered;
 
 /// The inputs of a route computation.
 #[derive(Clone, Copy)]

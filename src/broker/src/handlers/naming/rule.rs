@@ -6,11 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::body::{RouteBroker, TopicRoute};
+use quorumlog_protocol::names::{AUTO_CREATE_TOPIC, FRONT};
+use quorumlog_protocol::permission::PERM_INHERIT;
 use quorumlog_raft::sabotage::{self, Sabotage};
-
-use crate::protocol::body::{RouteBroker, TopicRoute};
-use crate::protocol::names::{AUTO_CREATE_TOPIC, FRONT};
-use crate::protocol::permission::PERM_INHERIT;
 
 /// The broker id that producers send to and consumers pull from.
 pub(super) const LEADER_ID: u64 = 0;

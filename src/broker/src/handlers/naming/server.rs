@@ -6,14 +6,14 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use quorumlog_protocol::body::{RouteBroker, TopicRoute};
 use tokio::time::{Instant, sleep};
 
 use super::Naming;
 use super::local_group;
 use super::registry::Registry;
 use super::rule;
-use crate::broker::context::Context;
-use crate::protocol::body::{RouteBroker, TopicRoute};
+use crate::handlers::context::Context;
 
 /// Time after a start in which running brokers are still registering. Clients would cache a partial
 /// route for 30 s.

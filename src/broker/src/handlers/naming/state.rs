@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_api::{GroupLayout, GrpcAddresses};
 use tokio::time::Instant;
 
 use super::registry::Registry;
 use super::relayed::RelayedTopics;
-use crate::api::{GroupLayout, GrpcAddresses};
-use crate::broker::context::{Context, impl_feature};
+use crate::handlers::context::{Context, impl_feature};
 
 pub(crate) struct Naming {
     context: Arc<Context>,

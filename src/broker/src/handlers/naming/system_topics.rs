@@ -7,17 +7,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::REPLY_WITHIN;
+use quorumlog_config::{Config, PREFERRED_LEADER};
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use quorumlog_raft::WriteKind;
+use quorumlog_store::{Command, NodeInfo, SettingsSource, TopicConfig};
 use tokio::time::Instant;
 
 use super::Naming;
-use crate::api::REPLY_WITHIN;
-use crate::broker::context::{support, topic_settings};
 use crate::cluster::wait_for_change;
-use crate::config::{Config, PREFERRED_LEADER};
-use crate::protocol::names;
-use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
-use crate::store::{Command, NodeInfo, SettingsSource, TopicConfig};
+use crate::handlers::context::{support, topic_settings};
 
 /// Interval between attempts to write this node's addresses or a missing system topic to the log.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

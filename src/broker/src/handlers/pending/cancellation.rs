@@ -10,20 +10,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_api::Refusal;
+use quorumlog_protocol::message::{Record, property};
+use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_raft::WriteKind;
+use quorumlog_store::{Command, DueTimer, KeySearch, Store, StoreError, TimerKind};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Pending;
 use super::copy_forward::first_offset;
 use super::delivery::{self, POLL_INTERVAL};
-use crate::api::Refusal;
-use crate::broker::context::errors::unreadable;
-use crate::broker::context::schedule::Schedule;
-use crate::broker::context::{Proposing, key_search};
 use crate::cluster::write::Write;
-use crate::protocol::message::{Record, property};
-use crate::protocol::names::TIMER_TOPIC;
-use crate::store::{Command, DueTimer, KeySearch, Store, StoreError, TimerKind};
+use crate::handlers::context::errors::unreadable;
+use crate::handlers::context::schedule::Schedule;
+use crate::handlers::context::{Proposing, key_search};
 
 /// The due times of a cancellation and of its timer must differ by less than this many ms. RocketMQ
 /// requires the same slot of its timer wheel, which is one second long.

@@ -7,14 +7,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use quorumlog_api::Refusal;
+use quorumlog_api::limits::Resource;
+use quorumlog_protocol::message::{Properties, property};
+use quorumlog_protocol::names::{TRANSACTION_HALF_TOPIC, is_pending_topic};
+use quorumlog_store::TransactionScope;
+
 use super::Pending;
-use crate::api::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::{Guard, Messages};
-use crate::limits::Resource;
-use crate::protocol::message::{Properties, property};
-use crate::protocol::names::{TRANSACTION_HALF_TOPIC, is_pending_topic};
-use crate::store::TransactionScope;
 
 /// One client may use this multiple of the space that is still free for each kind of pending
 /// message. It can thus use 80 % of the limit.

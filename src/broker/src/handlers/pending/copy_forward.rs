@@ -13,21 +13,21 @@ mod sizes;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_api::Refusal;
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::TIMER_TOPIC;
+use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::Position;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_store::{Command, PendingMessage, TimerKind, TopicConfig};
 use tokio::time::Instant;
 
 use self::sizes::{Round, SegmentSizes};
 use super::delay;
 use super::delivery::{self, PIPELINE};
-use crate::api::Refusal;
-use crate::broker::context::errors::unreadable;
-use crate::broker::context::{Context, Feature, Proposing};
 use crate::cluster::write::{Change, Messages, Write};
-use crate::protocol::message::Record;
-use crate::protocol::names::TIMER_TOPIC;
-use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::{Command, PendingMessage, TimerKind, TopicConfig};
+use crate::handlers::context::errors::unreadable;
+use crate::handlers::context::{Context, Feature, Proposing};
 
 /// Expired segments are copied only if that frees this multiple of the copied bytes.
 const GAIN_MIN: u64 = 2;

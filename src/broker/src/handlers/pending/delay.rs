@@ -6,18 +6,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::{Record, property, split_records};
+use quorumlog_protocol::names::SCHEDULE_TOPIC;
 use quorumlog_raft::WriteKind;
+use quorumlog_store::ReadOutcome;
 
 use super::Pending;
 use super::delivery::{self, Drain, PIPELINE, POLL_INTERVAL};
-use crate::api::{Cause, Refusal};
-use crate::broker::context::errors::unreadable;
-use crate::broker::context::schedule::Schedule;
-use crate::broker::context::{Context, Proposing};
-use crate::protocol::filter::Filter;
-use crate::protocol::message::{Record, property, split_records};
-use crate::protocol::names::SCHEDULE_TOPIC;
-use crate::store::ReadOutcome;
+use crate::handlers::context::errors::unreadable;
+use crate::handlers::context::schedule::Schedule;
+use crate::handlers::context::{Context, Proposing};
 
 /// The first undelivered message of a level. It is cached to avoid disk reads until it is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,23 +9,23 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_api::{REPLY_WITHIN, Refusal};
+use quorumlog_protocol::message::{Properties, Record, property, push_property};
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_store::{
+    Command, CommandOutcome, KeySearch, PendingMessage, ReadLimits, StoreError, TopicConfig,
+    WriteOutcome,
+};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::state::Pending;
-use crate::api::{REPLY_WITHIN, Refusal};
-use crate::broker::context::errors::unreadable;
-use crate::broker::context::{Context, Feature, Proposing, key_search};
 use crate::cluster::proposer::{IN_FLIGHT_BYTES, Written};
 use crate::cluster::write::{Change, Messages, Write};
-use crate::protocol::message::{Properties, Record, property, push_property};
-use crate::protocol::names;
-use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::{
-    Command, CommandOutcome, KeySearch, PendingMessage, ReadLimits, StoreError, TopicConfig,
-    WriteOutcome,
-};
+use crate::handlers::context::errors::unreadable;
+use crate::handlers::context::{Context, Feature, Proposing, key_search};
 
 /// Interval at which the leader checks for due messages. RocketMQ delivers 50 to 300 ms late.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);

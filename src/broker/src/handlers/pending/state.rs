@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use crate::broker::clients::Clients;
-use crate::broker::context::{Context, impl_feature};
+use crate::handlers::clients::Clients;
+use crate::handlers::context::{Context, impl_feature};
 
 pub(crate) struct Pending {
     context: Arc<Context>,

@@ -5,27 +5,27 @@
 //! The timer topic also holds cancellations, and delayed messages that retention has moved.
 
 use bytes::Bytes;
+use quorumlog_api::{
+    AckStatus, Cause, ClientResponse, Outcome, RecallRequest, RecallResponse, Refusal,
+};
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::TIMER_TOPIC;
+use quorumlog_protocol::recall::RecallHandle;
 use quorumlog_raft::WriteKind;
+use quorumlog_store::{
+    Command, CommandOutcome, KeySearch, PendingMessage, StoreError, TimerKind, WriteOutcome,
+};
 
 use super::Pending;
 use super::delivery::{self, Drain, PIPELINE, POLL_INTERVAL};
 use super::unprocessed::{TimerAction, Unprocessed};
 use super::{cancellation, copy_forward};
-use crate::api::{
-    AckStatus, Cause, ClientResponse, Outcome, RecallRequest, RecallResponse, Refusal,
-};
-use crate::broker::context::Proposing;
-use crate::broker::context::errors::{truncate_for_remark, unreadable};
-use crate::broker::context::schedule::Schedule;
 use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::protocol::message::Record;
-use crate::protocol::names::TIMER_TOPIC;
-use crate::protocol::recall::RecallHandle;
-use crate::store::{
-    Command, CommandOutcome, KeySearch, PendingMessage, StoreError, TimerKind, WriteOutcome,
-};
+use crate::handlers::context::Proposing;
+use crate::handlers::context::errors::{truncate_for_remark, unreadable};
+use crate::handlers::context::schedule::Schedule;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pending>] =
     &[client!(Recall => write async recall, State, recalled)];

@@ -12,22 +12,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_api::limits::Pacer;
+use quorumlog_api::{ClientChannel, REPLY_WITHIN, Refusal, ServerCommand};
+use quorumlog_config::TransactionConfig;
+use quorumlog_protocol::access::Actions;
+use quorumlog_protocol::message::{Record, fill_in, property, push_property};
+use quorumlog_protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
 use quorumlog_raft::WriteKind;
+use quorumlog_store::{CheckQueue, Command, Half, Producers, Stage, TransactionScope};
 use tokio::time::Instant;
 
 use super::Pending;
 use super::delivery::PIPELINE;
 use super::transactions::{self, Resolution, push_checks};
-use crate::access::Actions;
-use crate::api::{ClientChannel, REPLY_WITHIN, Refusal, ServerCommand};
-use crate::broker::clients::registry::Connected;
-use crate::broker::context::Proposing;
-use crate::broker::context::schedule::Schedule;
-use crate::config::TransactionConfig;
-use crate::limits::Pacer;
-use crate::protocol::message::{Record, fill_in, property, push_property};
-use crate::protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
-use crate::store::{CheckQueue, Command, Half, Producers, Stage, TransactionScope};
+use crate::handlers::clients::registry::Connected;
+use crate::handlers::context::Proposing;
+use crate::handlers::context::schedule::Schedule;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Extra delay in milliseconds before a follower checks a transaction, which lets the leader check
@@ -298,8 +298,9 @@ fn send_check(node: &Pending, producer: &dyn ClientChannel, half: &Half, message
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_config::Config;
+
     use super::*;
-    use crate::config::Config;
 
     #[test]
     fn checks_and_abandonment_follow_the_configured_timeouts() {

@@ -6,24 +6,24 @@
 //! transaction has the requested outcome, whichever request caused it.
 
 use bytes::Bytes;
+use quorumlog_api::{
+    Caller, Cause, ClientResponse, EndTransactionRequest, HalfMessageRef, Outcome, Refusal,
+};
+use quorumlog_protocol::access::Actions;
+use quorumlog_protocol::message::{Record, SYS_FLAG_COMMIT, property, push_property};
+use quorumlog_protocol::names::{
+    DELETED_BEFORE_DELIVERY, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC,
+};
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_store::{Command, CommandOutcome, Ending, Half, PendingMessage, WriteOutcome};
 use tokio::time::Instant;
 
 use super::Pending;
 use super::delivery::{self, Delivery};
-use crate::access::Actions;
-use crate::api::{
-    Caller, Cause, ClientResponse, EndTransactionRequest, HalfMessageRef, Outcome, Refusal,
-};
-use crate::broker::context::{Context, Feature, Proposing};
 use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::cluster::write::{TransactionEnd, Write};
-use crate::protocol::message::{Record, SYS_FLAG_COMMIT, property, push_property};
-use crate::protocol::names::{
-    DELETED_BEFORE_DELIVERY, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC,
-};
-use crate::store::{Command, CommandOutcome, Ending, Half, PendingMessage, WriteOutcome};
+use crate::handlers::context::{Context, Feature, Proposing};
 
 pub(super) const ENDPOINTS: &[Endpoint<Pending>] =
     &[client!(EndTransaction => write async end, Messages, ended)];

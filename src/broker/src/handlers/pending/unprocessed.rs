@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorumlog_api::Refusal;
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_store::{DueTimer, TimerKind};
 
 use super::Pending;
 use super::cancellation::{Identity, TOLERANCE_MS};
 use super::delivery::PIPELINE;
-use crate::api::Refusal;
-use crate::broker::context::errors::unreadable;
-use crate::protocol::message::Record;
-use crate::protocol::names::TIMER_TOPIC;
-use crate::store::{DueTimer, TimerKind};
+use crate::handlers::context::errors::unreadable;
 
 /// Maximum number of cancellations in one listing.
 const PAGE_MAX: usize = 4_096;

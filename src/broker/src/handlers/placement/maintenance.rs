@@ -1,11 +1,12 @@
 //! The request that begins or ends the maintenance of a node.
 
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_config::node_id;
+use quorumlog_store::{Command, PlacementChange};
+
 use super::Placing;
-use crate::api::{Cause, Refusal};
 use crate::cluster::endpoint::{Endpoint, Prepared, admin};
 use crate::cluster::request::Request;
-use crate::config::node_id;
-use crate::store::{Command, PlacementChange};
 
 pub(super) const ENDPOINTS: &[Endpoint<Placing>] =
     &[admin!(SET_MAINTENANCE => write prepare, Admin(update_cluster))];

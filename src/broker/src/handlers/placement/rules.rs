@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorumlog_config::node_id;
 use quorumlog_raft::{NodeId, NodeName};
 
-use crate::broker::status::health::{self, Impairment, Member, NodeReport};
-use crate::config::node_id;
+use crate::handlers::status::health::{self, Impairment, Member, NodeReport};
 
 /// The time for which a preferred leader must have been able to lead.
 const STABLE_FOR: Duration = Duration::from_secs(10);

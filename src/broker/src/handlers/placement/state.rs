@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::broker::context::{Context, impl_feature};
-use crate::broker::status::Reporting;
+use crate::handlers::context::{Context, impl_feature};
+use crate::handlers::status::Reporting;
 
 pub(crate) struct Placing {
     context: Arc<Context>,

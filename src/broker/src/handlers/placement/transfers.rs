@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorumlog_api::{REPLY_WITHIN, Refusal};
+use quorumlog_config::{PREFERRED_LEADER, node_id};
 use quorumlog_raft::group::TransferError;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, NodeName, WriteKind};
+use quorumlog_store::{Command, PlacementChange};
 use tokio::time::{Instant, sleep};
 
 use super::Placing;
 use super::rules::{self, Candidate, Conflict, Obstacle};
-use crate::api::{REPLY_WITHIN, Refusal};
-use crate::broker::context::Proposing;
-use crate::broker::context::schedule::Schedule;
-use crate::broker::status::health::{Member, NodeReport};
-use crate::broker::status::report;
-use crate::config::{PREFERRED_LEADER, node_id};
-use crate::store::{Command, PlacementChange};
+use crate::handlers::context::Proposing;
+use crate::handlers::context::schedule::Schedule;
+use crate::handlers::status::health::{Member, NodeReport};
+use crate::handlers::status::report;
 
 pub(super) const SCHEDULE: Schedule<Placing, Observations> = Schedule {
     work: "place the leadership",

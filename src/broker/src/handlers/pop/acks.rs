@@ -1,19 +1,20 @@
 //! Acknowledgements of popped messages and changes of their invisible time. Both are replicated
 //! commands, so they survive a leader change.
 
-use super::Pops;
-use super::rules::invisible_ms;
-use crate::api::{
+use quorumlog_api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ChangeInvisibleResponse,
     ClientRequest, ClientResponse, MessageReceipt, Outcome, QueueAck, Refusal,
 };
-use crate::broker::context::errors::truncate_for_remark;
-use crate::broker::pull::rules::check_queue;
+use quorumlog_protocol::names;
+use quorumlog_store::format::pop::Receipt;
+use quorumlog_store::{Command, CommandOutcome, WriteOutcome};
+
+use super::Pops;
+use super::rules::invisible_ms;
 use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
-use crate::protocol::names;
-use crate::store::format::pop::Receipt;
-use crate::store::{Command, CommandOutcome, WriteOutcome};
+use crate::handlers::context::errors::truncate_for_remark;
+use crate::handlers::pull::rules::check_queue;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
     client!(Ack => write acknowledge, State, finish),
@@ -31,7 +32,7 @@ fn acknowledge_batch(
     request: &Request,
     batch: &BatchAckRequest,
 ) -> Result<Prepared, Refusal> {
-    let receipts: Vec<_> = batch.0.iter().cloned().map(Receipt::from).collect();
+    let receipts: Vec<_> = batch.0.iter().cloned().map(queue_receipt).collect();
     let mut refusal =
         Cause::InvalidReceipt.refusal("the batch of acknowledgements (acks) is empty");
     for receipt in &receipts {
@@ -126,14 +127,13 @@ fn finish(node: &Pops, request: &Request, outcome: WriteOutcome) -> Outcome {
     }))
 }
 
-impl From<QueueAck> for Receipt {
-    fn from(ack: QueueAck) -> Receipt {
-        Receipt {
-            group: ack.group,
-            topic: ack.topic,
-            queue: ack.queue,
-            offsets: ack.offsets,
-            pop_ms: ack.pop_ms,
-        }
+/// Converts the acknowledgement of one queue to its form in the log.
+pub(super) fn queue_receipt(ack: QueueAck) -> Receipt {
+    Receipt {
+        group: ack.group,
+        topic: ack.topic,
+        queue: ack.queue,
+        offsets: ack.offsets,
+        pop_ms: ack.pop_ms,
     }
 }

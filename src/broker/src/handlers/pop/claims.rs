@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use quorumlog_api::PopSource;
+use quorumlog_protocol::names::pop_retry_topic;
+use quorumlog_store::format::pop::PopQueue;
+use quorumlog_store::state::popped::Available;
 
-use crate::api::PopSource;
-use crate::broker::context::long_poll::{ANY_QUEUE, LongPolls};
-use crate::protocol::names::pop_retry_topic;
-use crate::store::format::pop::PopQueue;
-use crate::store::state::popped::Available;
+use crate::handlers::context::long_poll::{ANY_QUEUE, LongPolls};
 
 /// The log time in ms before which no message becomes available, unless a queue changes.
 #[derive(Debug, PartialEq, Eq)]

@@ -12,22 +12,22 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_api::Refusal;
+use quorumlog_protocol::message::{Record, property};
+use quorumlog_protocol::names;
 use quorumlog_raft::WriteKind;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_store::format::command::QueueId;
+use quorumlog_store::format::pop::{Expected, Requeue};
+use quorumlog_store::{Command, DueRetries};
 
 use super::Pops;
 use super::retries::read;
-use crate::api::Refusal;
-use crate::broker::context::Proposing;
-use crate::broker::context::schedule::Schedule;
-use crate::broker::context::system_properties::reserved_value;
-use crate::broker::pending::delivery;
 use crate::cluster::write::{Change, Messages, Write};
-use crate::protocol::message::{Record, property};
-use crate::protocol::names;
-use crate::store::format::command::QueueId;
-use crate::store::format::pop::{Expected, Requeue};
-use crate::store::{Command, DueRetries};
+use crate::handlers::context::Proposing;
+use crate::handlers::context::schedule::Schedule;
+use crate::handlers::context::system_properties::reserved_value;
+use crate::handlers::pending::delivery;
 
 /// The time in ms that a retry waits for a pull, because its consumer may be restarting.
 const UNREAD_MS: i64 = 30_000;

@@ -6,12 +6,12 @@
 
 use std::cmp::Reverse;
 
+use quorumlog_protocol::attributes::{PRIORITY_FACTOR, percentage};
 use quorumlog_raft::env::random::chance;
+use quorumlog_store::format::pop::PopQueue;
+use quorumlog_store::{SubscriptionGroupConfig, TopicConfig};
 
-use crate::broker::context::attributes::is_priority;
-use crate::protocol::attributes::{PRIORITY_FACTOR, percentage};
-use crate::store::format::pop::PopQueue;
-use crate::store::{SubscriptionGroupConfig, TopicConfig};
+use crate::handlers::context::attributes::is_priority;
 
 /// The percentage of pops that begin with the retries.
 const RETRIES_FIRST_PERCENT: u32 = 20;

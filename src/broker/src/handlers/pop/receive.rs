@@ -16,6 +16,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::poll;
+use quorumlog_api::limits::{Resource, ResponseMemory};
+use quorumlog_api::{
+    ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome, PeekRequest,
+    PeekResponse, PopRequest, PopSource, REPLY_WITHIN, Refusal,
+};
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::split_records;
+use quorumlog_store::format::pop::{Pop, PopQueue, PopSelection};
+use quorumlog_store::state::popped::Available;
+use quorumlog_store::{
+    Command, CommandOutcome, ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig,
+};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,29 +36,17 @@ use super::claims::{NotBefore, QueueClaim, WaitQueue};
 use super::priority::Ranking;
 use super::renewal::holder_of;
 use super::rules::{self, PoppedMessage};
-use crate::api::{
-    ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome, PeekRequest,
-    PeekResponse, PopRequest, PopSource, REPLY_WITHIN, Refusal,
-};
-use crate::broker::clients::subscription::compile;
-use crate::broker::context::errors::{no_room_for_offset, unreadable};
-use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
-use crate::broker::context::{Proposing, QueueRead, Unserved};
-use crate::broker::pull::read::TIME_LIMIT;
-use crate::broker::pull::read_replica::recent_bytes;
-use crate::broker::pull::rules::{check_access, check_queue};
 use crate::cluster::endpoint::{Audience, Endpoint, client, needs};
 use crate::cluster::proposer::Proposer;
 use crate::cluster::request::Request;
 use crate::cluster::router::PollClaim;
-use crate::limits::{Resource, ResponseMemory};
-use crate::protocol::filter::Filter;
-use crate::protocol::message::split_records;
-use crate::store::format::pop::{Pop, PopQueue, PopSelection};
-use crate::store::state::popped::Available;
-use crate::store::{
-    Command, CommandOutcome, ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig,
-};
+use crate::handlers::clients::subscription::compile;
+use crate::handlers::context::errors::{no_room_for_offset, unreadable};
+use crate::handlers::context::long_poll::{ANY_QUEUE, LongPoll};
+use crate::handlers::context::{Proposing, QueueRead, Unserved};
+use crate::handlers::pull::read::TIME_LIMIT;
+use crate::handlers::pull::read_replica::recent_bytes;
+use crate::handlers::pull::rules::{check_access, check_queue};
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
     Endpoint::pop(Audience::Client(needs::client), &|node, request| {

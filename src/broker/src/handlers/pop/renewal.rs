@@ -12,19 +12,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumlog_api::{Caller, ClientResponse, REPLY_WITHIN, Refusal, ReleaseRequest, RenewRequest};
 use quorumlog_raft::WriteKind;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_store::Command;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Pops;
-use crate::api::{Caller, ClientResponse, REPLY_WITHIN, Refusal, ReleaseRequest, RenewRequest};
-use crate::broker::clients::consumer_list::all_members;
-use crate::broker::context::Proposing;
+use super::acks::queue_receipt;
 use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
-use crate::store::Command;
-use crate::store::format::pop::Receipt;
+use crate::handlers::clients::consumer_list::all_members;
+use crate::handlers::context::Proposing;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
     client!(Renew => write renew, State, done),
@@ -44,7 +44,7 @@ pub(super) fn holder_of(client_id: &str) -> u64 {
 
 /// Proposes the renewal of the messages that are still in flight. Usually there are none.
 fn renew(node: &Pops, _: &Request, request: &RenewRequest) -> Result<Prepared, Refusal> {
-    let mut receipts = Vec::from_iter(request.messages.iter().cloned().map(Receipt::from));
+    let mut receipts = Vec::from_iter(request.messages.iter().cloned().map(queue_receipt));
     receipts.retain(|receipt| {
         let find = |offset: &i64| {
             node.store

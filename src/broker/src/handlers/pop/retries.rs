@@ -7,31 +7,31 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_api::{
+    AckRequest, Cause, ClientResponse, DeadLetterRequest, Outcome, REPLY_WITHIN, Refusal,
+};
+use quorumlog_protocol::message::{Record, offset_message_id, property, push_property};
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::WriteKind;
+use quorumlog_store::format::pop::{EVICTED, Expected, Receipt, Requeue};
+use quorumlog_store::state::popped::{IN_FLIGHT_MAX, InFlight};
+use quorumlog_store::{
+    Command, DueRetries, KeyKind, KeyQuery, KeySearch, SubscriptionGroupConfig, TopicConfig,
+    WriteOutcome,
+};
 use tokio::time::Instant;
 
 use super::Pops;
 use super::acks::decoded_receipt;
-use crate::api::{
-    AckRequest, Cause, ClientResponse, DeadLetterRequest, Outcome, REPLY_WITHIN, Refusal,
-};
-use crate::broker::context::errors::unreadable;
-use crate::broker::context::schedule::Schedule;
-use crate::broker::context::system_properties::reserved_value;
-use crate::broker::context::{Proposing, key_search};
-use crate::broker::pending::delivery::{self, PIPELINE, POLL_INTERVAL};
 use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};
-use crate::protocol::message::{Record, offset_message_id, property, push_property};
-use crate::protocol::names;
-use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::format::pop::{EVICTED, Expected, Receipt, Requeue};
-use crate::store::state::popped::{IN_FLIGHT_MAX, InFlight};
-use crate::store::{
-    Command, DueRetries, KeyKind, KeyQuery, KeySearch, SubscriptionGroupConfig, TopicConfig,
-    WriteOutcome,
-};
+use crate::handlers::context::errors::unreadable;
+use crate::handlers::context::schedule::Schedule;
+use crate::handlers::context::system_properties::reserved_value;
+use crate::handlers::context::{Proposing, key_search};
+use crate::handlers::pending::delivery::{self, PIPELINE, POLL_INTERVAL};
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] =
     &[client!(DeadLetter => write async dead_letter, Messages, dead_lettered)];

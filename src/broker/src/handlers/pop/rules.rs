@@ -3,13 +3,12 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-
-use crate::api::{Cause, ClientResponse, PopResponse, Refusal};
-use crate::protocol::message::{Record, set_reconsume_times};
-use crate::protocol::names::{self, RETRY_TOPIC_CHARS_MAX};
-use crate::store::ReadLimits;
-use crate::store::format::pop::{Pop, PopQueue, PopSelection};
-use crate::store::state::popped::POP_MESSAGES_MAX;
+use quorumlog_api::{Cause, ClientResponse, PopResponse, Refusal};
+use quorumlog_protocol::message::{Record, set_reconsume_times};
+use quorumlog_protocol::names::{self, RETRY_TOPIC_CHARS_MAX};
+use quorumlog_store::ReadLimits;
+use quorumlog_store::format::pop::{Pop, PopQueue, PopSelection};
+use quorumlog_store::state::popped::POP_MESSAGES_MAX;
 
 /// The maximum size of the messages in one response, in bytes. A single message may exceed it.
 const REPLY_BYTES_MAX: usize = 256 * 1024;

@@ -3,12 +3,13 @@
 //! The queues of a priority topic are its levels, as in RocketMQ's `SendMessageProcessor`.
 //! `pop::priority` delivers the highest level first.
 
-use crate::api::{Cause, Refusal};
-use crate::broker::context::attributes::is_priority;
-use crate::broker::context::errors::truncate_for_remark;
-use crate::protocol::message::{BatchItem, Properties, property};
-use crate::protocol::names;
-use crate::store::TopicConfig;
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_protocol::message::{BatchItem, Properties, property};
+use quorumlog_protocol::names;
+use quorumlog_store::TopicConfig;
+
+use crate::handlers::context::attributes::is_priority;
+use crate::handlers::context::errors::truncate_for_remark;
 
 /// Returns the queue that the value of a message's priority property selects, if any.
 ///

@@ -3,17 +3,18 @@
 //! The reply is not stored, because only that producer can use it. Success means that the producer
 //! has received the reply.
 
-use super::Produce;
-use super::send_rules as rules;
-use crate::api::{
+use quorumlog_api::{
     Caller, Cause, ClientResponse, Outcome, ReplyRequest, SendRequest, ServerCommand,
 };
-use crate::broker::clients::registry::call;
-use crate::broker::context::errors::truncate_for_remark;
+use quorumlog_protocol::message::{Properties, property, push_property};
+use quorumlog_protocol::names::{REGION, reply_topic};
+
+use super::Produce;
+use super::send_rules as rules;
 use crate::cluster::endpoint::{Endpoint, client, needs};
 use crate::cluster::request::Request;
-use crate::protocol::message::{Properties, property, push_property};
-use crate::protocol::names::{REGION, reply_topic};
+use crate::handlers::clients::registry::call;
+use crate::handlers::context::errors::truncate_for_remark;
 
 pub(super) const ENDPOINTS: &[Endpoint<Produce>] =
     &[client!(Reply => read async deliver, NodeOfClient)];

@@ -6,30 +6,30 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use quorumlog_api::{
+    AckStatus, Cause, ClientResponse, Outcome, REPLY_WITHIN, Refusal, SendRequest, SendResponse,
+};
+use quorumlog_protocol::message::{
+    BatchItem, NewRecord, Properties, SYS_FLAG_TRANSACTION_MASK, property, push_property,
+    split_batch, unique_key_of,
+};
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::PERM_READ_WRITE;
+use quorumlog_protocol::recall::RecallHandle;
+use quorumlog_store::format::entry::RECORD_PREFIX_BYTES;
+use quorumlog_store::{Command, Deduplication, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 use smallvec::SmallVec;
 
 use super::send_rules::{self as rules, Destination, Hold, QueueChoice, Scanned};
 use super::{Produce, priority};
-use crate::api::{
-    AckStatus, Cause, ClientResponse, Outcome, REPLY_WITHIN, Refusal, SendRequest, SendResponse,
-};
-use crate::broker::context::queue_limit;
-use crate::broker::context::system_properties::{check_reserve, check_supported};
-use crate::broker::context::topic_settings::template;
-use crate::broker::naming::system_topics::delay_topic;
-use crate::broker::pending::capacity;
 use crate::cluster::endpoint::{Endpoint, Prepared, client, unexpected};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Message, Messages, Write};
-use crate::protocol::message::{
-    BatchItem, NewRecord, Properties, SYS_FLAG_TRANSACTION_MASK, property, push_property,
-    split_batch, unique_key_of,
-};
-use crate::protocol::names;
-use crate::protocol::permission::PERM_READ_WRITE;
-use crate::protocol::recall::RecallHandle;
-use crate::store::format::entry::RECORD_PREFIX_BYTES;
-use crate::store::{Command, Deduplication, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
+use crate::handlers::context::queue_limit;
+use crate::handlers::context::system_properties::{check_reserve, check_supported};
+use crate::handlers::context::topic_settings::template;
+use crate::handlers::naming::system_topics::delay_topic;
+use crate::handlers::pending::capacity;
 
 pub(super) const ENDPOINTS: &[Endpoint<Produce>] =
     &[client!(Send => write prepare, Messages, finish)];

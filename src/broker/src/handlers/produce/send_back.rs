@@ -2,23 +2,23 @@
 //! group's retry topic, or to the dead-letter topic once its retries are exhausted.
 
 use bytes::Bytes;
+use quorumlog_api::{Cause, ClientResponse, Outcome, Refusal, SendBackRequest};
+use quorumlog_protocol::access::Actions;
+use quorumlog_protocol::message::{Properties, Record, offset_message_id, property, push_property};
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::{Refusal as LogRefusal, WriteKind};
+use quorumlog_store::space::BYTES_PER_MESSAGE;
+use quorumlog_store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 use tokio::time::Instant;
 
 use super::Produce;
 use super::send::{admit, ensure_dlq};
 use super::send_rules::{self as rules, Destination, Hold};
-use crate::access::Actions;
-use crate::api::{Cause, ClientResponse, Outcome, Refusal, SendBackRequest};
-use crate::broker::context::system_properties::reserved_value;
 use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Messages, Write};
-use crate::protocol::message::{Properties, Record, offset_message_id, property, push_property};
-use crate::protocol::names;
-use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::space::BYTES_PER_MESSAGE;
-use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
+use crate::handlers::context::system_properties::reserved_value;
 
 pub(super) const ENDPOINTS: &[Endpoint<Produce>] =
     &[client!(SendBack => write async prepare, State, finish)];

@@ -5,21 +5,23 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use memchr::memmem::Finder;
-
-use crate::api::{Cause, Refusal, SendRequest, TypedSend};
-use crate::broker::context::attributes::message_types;
-use crate::broker::context::system_properties::{check_reserve, check_supported, missing_feature};
-use crate::cluster::proposer::WRITE_BYTES_MAX;
-use crate::config::{Config, TimerConfig};
-use crate::protocol::message::{
+use quorumlog_api::{Cause, Refusal, SendRequest, TypedSend};
+use quorumlog_config::{Config, TimerConfig};
+use quorumlog_protocol::message::{
     BatchItem, NewRecord, PROPERTIES_BYTES_MAX, Properties, SYS_FLAG_PREPARED, SYS_FLAG_ROLLBACK,
     SYS_FLAG_TRANSACTION_MASK, property, push_property,
 };
-use crate::protocol::names;
-use crate::protocol::names::REGION;
-use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE, PERM_WRITE};
-use crate::store::format::entry::RECORD_PREFIX_BYTES;
-use crate::store::{SubscriptionGroupConfig, TopicConfig};
+use quorumlog_protocol::names;
+use quorumlog_protocol::names::REGION;
+use quorumlog_protocol::permission::{PERM_INHERIT, PERM_READ_WRITE, PERM_WRITE};
+use quorumlog_store::format::entry::RECORD_PREFIX_BYTES;
+use quorumlog_store::{SubscriptionGroupConfig, TopicConfig};
+
+use crate::cluster::proposer::WRITE_BYTES_MAX;
+use crate::handlers::context::attributes::message_types;
+use crate::handlers::context::system_properties::{
+    check_reserve, check_supported, missing_feature,
+};
 
 /// The most messages in a batch. A batch is applied in one piece, which must not delay the lease.
 const BATCH_MESSAGES_MAX: usize = 32_768;

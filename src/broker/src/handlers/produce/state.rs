@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use parking_lot::Mutex;
 
 use super::headroom::Headroom;
-use crate::broker::clients::Clients;
-use crate::broker::context::{Context, impl_feature};
-use crate::broker::pending::Pending;
+use crate::handlers::clients::Clients;
+use crate::handlers::context::{Context, impl_feature};
+use crate::handlers::pending::Pending;
 
 pub(crate) struct Produce {
     context: Arc<Context>,

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_api::{AssignmentResponse, ClientResponse, Outcome};
+use quorumlog_protocol::body::{MessageModel, MessageQueue};
+use quorumlog_protocol::names;
+use quorumlog_protocol::pop::{Mode, QueryAssignment, RequestMode};
+
 use super::Pulls;
-use crate::api::{AssignmentResponse, ClientResponse, Outcome};
-use crate::broker::clients::consumer_list::all_members;
-use crate::broker::context::long_poll::ANY_QUEUE;
-use crate::broker::naming::read_queues;
 use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
-use crate::protocol::body::{MessageModel, MessageQueue};
-use crate::protocol::names;
-use crate::protocol::pop::{Mode, QueryAssignment, RequestMode};
+use crate::handlers::clients::consumer_list::all_members;
+use crate::handlers::context::long_poll::ANY_QUEUE;
+use crate::handlers::naming::read_queues;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pulls>] =
     &[client!(QueryAssignment => read async query, FreshOrSlave)];

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_api::limits::Resource;
+use quorumlog_api::{Cause, ClientResponse, LockRequest, Outcome, Refusal, UnlockRequest};
+use quorumlog_protocol::body::{LockBatch, MessageQueue};
+use quorumlog_store::format::command::QueueId;
+use quorumlog_store::{Command, CommandOutcome, Store, WriteOutcome};
+
 use super::Pulls;
-use crate::api::{Cause, ClientResponse, LockRequest, Outcome, Refusal, UnlockRequest};
-use crate::broker::clients::registry::check_name;
 use crate::cluster::endpoint::{Endpoint, Prepared, client, unexpected};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::limits::Resource;
-use crate::protocol::body::{LockBatch, MessageQueue};
-use crate::store::format::command::QueueId;
-use crate::store::{Command, CommandOutcome, Store, WriteOutcome};
+use crate::handlers::clients::registry::check_name;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pulls>] = &[
     client!(Lock => write lock, State, locked),

@@ -29,22 +29,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::LogRateLimit;
+use quorumlog_api::{
+    Caller, ClientChannel, ClientRequest, Language, Listener, QueryOffsetRequest, REPLY_WITHIN,
+    ServerCommand,
+};
+use quorumlog_protocol::access::Grant;
+use quorumlog_protocol::names;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::rules::{Obstacle, RunningInfo, Topic};
 use super::reconnections::{ConsumerKey, Watch, key_of};
 use super::{Pulls, offsets};
-use crate::access::Grant;
-use crate::api::{
-    Caller, ClientChannel, ClientRequest, Language, Listener, QueryOffsetRequest, REPLY_WITHIN,
-    ServerCommand,
-};
-use crate::broker::clients::registry;
-use crate::broker::naming::has_other_groups;
 use crate::cluster::endpoint::needs;
 use crate::cluster::request::Request;
-use crate::limits::LogRateLimit;
-use crate::protocol::names;
+use crate::handlers::clients::registry;
+use crate::handlers::naming::has_other_groups;
 
 /// The pause before each attempt. A client that has noticed its loss repeats all pulls within it.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);

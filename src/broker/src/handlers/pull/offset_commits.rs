@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_api::{Caller, ClientRequest, CommitOffsetRequest, LogPoint, Outcome};
 use quorumlog_raft::NodeId;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Caller, ClientRequest, CommitOffsetRequest, LogPoint, Outcome};
 use crate::cluster::Cluster;
 use crate::cluster::request::Request;
 

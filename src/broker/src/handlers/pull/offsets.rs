@@ -1,21 +1,21 @@
 //! Consumer offsets (query and commit), queue bounds, and offset lookup by time.
 
+use quorumlog_api::{
+    Cause, ClientResponse, CommitOffsetRequest, Language, OffsetResponse, Outcome,
+    QueryOffsetRequest, QueuePosition, QueuePositionRequest, Refusal, Sdk,
+};
+use quorumlog_protocol::names;
 use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_store::format::command::QueueId;
+use quorumlog_store::{Command, CommandOutcome, Store, WriteOutcome};
 
 use super::Pulls;
 use super::read_replica::recent_bytes;
 use super::reconnections::{Watch, key_of};
-use crate::api::{
-    Cause, ClientResponse, CommitOffsetRequest, Language, OffsetResponse, Outcome,
-    QueryOffsetRequest, QueuePosition, QueuePositionRequest, Refusal, Sdk,
-};
-use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::protocol::names;
-use crate::store::format::command::QueueId;
-use crate::store::{Command, CommandOutcome, Store, WriteOutcome};
+use crate::handlers::context::errors::{truncate_for_remark, unreadable};
 
 pub(super) const ENDPOINTS: &[Endpoint<Pulls>] = &[
     client!(QueryOffset => read async consumer_offset, FreshRead).refusing(&refuse_consumer_offset),
@@ -332,8 +332,9 @@ async fn queue_position(node: &Pulls, request: &Request, args: &QueuePositionReq
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_api::Caller;
+
     use super::*;
-    use crate::api::Caller;
 
     #[test]
     fn a_group_without_an_offset_starts_at_the_first_message_of_young_or_empty_queues_only() {

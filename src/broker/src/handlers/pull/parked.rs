@@ -1,7 +1,8 @@
 //! The wakeup of pulls that are parked at a follower.
 
+use quorumlog_api::PullRequest;
+
 use super::Pulls;
-use crate::api::PullRequest;
 use crate::cluster::request::Request;
 use crate::cluster::router::PollClaim;
 

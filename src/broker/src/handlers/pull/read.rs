@@ -8,25 +8,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::Resource;
+use quorumlog_api::{
+    Cause, ClientRequest, ClientResponse, CommitOffsetRequest, Listener, Outcome, PullRequest,
+    PullResponse, PullStatus, REPLY_WITHIN, Refusal,
+};
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::names::{is_retry_topic, is_system_group};
+use quorumlog_store::format::command::QueueId;
+use quorumlog_store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig};
 use tokio::time::{Instant, sleep_until};
 
 use super::Pulls;
 use super::rules::{check, limits, response as to_response};
-use crate::api::{
-    Cause, ClientRequest, ClientResponse, CommitOffsetRequest, Listener, Outcome, PullRequest,
-    PullResponse, PullStatus, REPLY_WITHIN, Refusal,
-};
-use crate::broker::clients::subscription::{filter_of, may_serve_unfiltered};
-use crate::broker::context::errors::no_room_for_offset;
-use crate::broker::context::{QueueRead, Unserved};
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
-use crate::limits::Resource;
-use crate::protocol::filter::Filter;
-use crate::protocol::names::{is_retry_topic, is_system_group};
-use crate::store::format::command::QueueId;
-use crate::store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig};
+use crate::handlers::clients::subscription::{filter_of, may_serve_unfiltered};
+use crate::handlers::context::errors::no_room_for_offset;
+use crate::handlers::context::{QueueRead, Unserved};
 
 /// The time limit of a pull, not counting its long poll.
 pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(5);

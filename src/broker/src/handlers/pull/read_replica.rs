@@ -4,13 +4,13 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use quorumlog_api::limits::machine_memory_bytes;
+use quorumlog_config::Config;
 use quorumlog_raft::Role;
+use quorumlog_store::SubscriptionGroupConfig;
 
 use super::Pulls;
 use crate::cluster::Freshness;
-use crate::config::Config;
-use crate::limits::machine_memory_bytes;
-use crate::store::SubscriptionGroupConfig;
 
 /// The memory of the machine or container in bytes, or 0 if it is unknown.
 static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| machine_memory_bytes().unwrap_or(0));

@@ -5,11 +5,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_api::limits::Permit;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use crate::limits::Permit;
 
 /// The shortest time between two forced rebalances of one consumer. Each discards the results of
 /// its running listeners.

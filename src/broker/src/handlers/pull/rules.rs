@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use quorumlog_api::{Cause, PullRequest, PullResponse, PullStatus, Refusal};
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::PERM_READ;
+use quorumlog_store::{ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig};
 
-use crate::api::{Cause, PullRequest, PullResponse, PullStatus, Refusal};
-use crate::broker::context::errors::truncate_for_remark;
-use crate::protocol::names;
-use crate::protocol::permission::PERM_READ;
-use crate::store::{ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig};
+use crate::handlers::context::errors::truncate_for_remark;
 
 /// The maximum number of messages in one pull response, whatever the configuration allows.
 const MESSAGES_MAX: u32 = 1024;

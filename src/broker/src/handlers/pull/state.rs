@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::offset_commits::PullOffsets;
 use super::reconnections::Reconnections;
-use crate::broker::clients::Clients;
-use crate::broker::context::{Context, impl_feature};
-use crate::broker::naming::Naming;
+use crate::handlers::clients::Clients;
+use crate::handlers::context::{Context, impl_feature};
+use crate::handlers::naming::Naming;
 
 pub(crate) struct Pulls {
     context: Arc<Context>,

@@ -7,19 +7,19 @@
 use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_config::RetentionConfig;
 use quorumlog_raft::{Position, Refusal as LogRefusal, WriteKind};
+use quorumlog_store::{Command, Store, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::Retention;
 use super::limits::CommonLimits;
-use crate::api::{Cause, Refusal};
-use crate::broker::context::Proposing;
-use crate::broker::context::errors::unreadable;
-use crate::broker::pending::copy_forward::{self, Candidates, Planner};
-use crate::broker::pending::{capacity, delivery};
 use crate::cluster::endpoint::Prepared;
-use crate::config::RetentionConfig;
-use crate::store::{Command, Store, StoreError};
+use crate::handlers::context::Proposing;
+use crate::handlers::context::errors::unreadable;
+use crate::handlers::pending::copy_forward::{self, Candidates, Planner};
+use crate::handlers::pending::{capacity, delivery};
 
 const NO_SPACE: &str =
     "the disk is too full to record a deletion (docs/guides/runbooks.md#free-disk-space)";
@@ -341,8 +341,9 @@ pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Refusal
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_config::Config;
+
     use super::*;
-    use crate::config::Config;
 
     fn keys(text: &str) -> RetentionConfig {
         Config::parse(text, "test").unwrap().retention

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quorumlog_config::RetentionConfig;
+use quorumlog_config::live::Values;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::broker::context::Context;
-use crate::config::RetentionConfig;
-use crate::config::live::Values;
+use crate::handlers::context::Context;
 
 /// The interval at which a node looks for new connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -246,8 +246,9 @@ impl VoterLimits {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_config::Config;
+
     use super::*;
-    use crate::config::Config;
 
     fn keys(text: &str) -> RetentionConfig {
         Config::parse(text, "test").unwrap().retention

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::select_all;
+use quorumlog_api::limits::Resource;
+use quorumlog_store::{Store, TransactionScope};
 use tokio::time::{Instant, timeout};
 
 use super::Retention;
-use crate::broker::context::Proposing;
-use crate::limits::Resource;
-use crate::store::{Store, TransactionScope};
+use crate::handlers::context::Proposing;
 
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use super::limits::VoterLimits;
-use crate::broker::context::{Context, impl_feature};
-use crate::broker::pending::Pending;
+use crate::handlers::context::{Context, impl_feature};
+use crate::handlers::pending::Pending;
 
 pub(crate) struct Retention {
     context: Arc<Context>,

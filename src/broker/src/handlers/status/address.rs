@@ -10,15 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_api::{Names, reasons};
+use quorumlog_config::{AddressCheck, Config};
+use quorumlog_protocol::codes::request::GET_BROKER_RUNTIME_INFO;
+use quorumlog_protocol::codes::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED};
 use tokio::time::{Instant, sleep};
 
 use super::health::{AddressReport, FIELD, GroupReport, NodeReport, Probe};
-use crate::api::{Names, reasons};
-use crate::broker::context::Context;
 use crate::client::{ClientError, Connector, Request};
-use crate::config::{AddressCheck, Config};
-use crate::protocol::codes::request::GET_BROKER_RUNTIME_INFO;
-use crate::protocol::codes::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED};
+use crate::handlers::context::Context;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit of the connect, and that of the request.
@@ -244,7 +244,7 @@ pub(super) fn amend(group: &mut GroupReport) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::status::health::{Health, State};
+    use crate::handlers::status::health::{Health, State};
 
     /// Parses the view of one node: the responder or the kind of failure, and then flags.
     fn seen(words: &str) -> AddressReport {

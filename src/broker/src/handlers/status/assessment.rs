@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_api::{Names, Reason, reasons};
 use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::health::{
     Health, Impairment, Member, NodeReport, State, active_leader, leader, reports,
 };
-use crate::api::{Names, Reason, reasons};
 use crate::cluster::clock::SKEW_WARNING_MS;
 
 /// The longest time for which a response to the leader shows that a connected replica runs, in ms.

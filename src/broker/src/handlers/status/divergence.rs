@@ -11,7 +11,7 @@ use quorumlog_raft::{Branch, Fork, NodeName, Role};
 use tokio::time::{sleep, timeout};
 
 use super::Reporting;
-use crate::broker::context::Context;
+use crate::handlers::context::Context;
 
 /// Longest time for which one attempt to begin an epoch delays the writes.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,9 +1,8 @@
 //! Descriptions of the old members that a recovered node fences. The functions are pure.
 
+use quorumlog_api::{Reason, reasons};
 use quorumlog_raft::OldMember;
 use quorumlog_raft::group::Fencing;
-
-use crate::api::{Reason, reasons};
 
 /// Returns the findings with which the group `own` is not healthy, because a second group may
 /// acknowledge messages.

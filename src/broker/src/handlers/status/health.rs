@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use quorumlog_api::{Reason, reasons};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Role, is_remote};
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Reason, reasons};
-pub use crate::broker::retention::limits::RetentionLimits;
 use crate::cluster::stats::downtime::Outages;
 use crate::cluster::stats::results::FailedSends;
+pub use crate::handlers::retention::limits::RetentionLimits;
 
 /// The extension field that requests a report. Its value is `node` or `group`.
 pub const FIELD: &str = "report";

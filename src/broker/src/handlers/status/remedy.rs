@@ -4,8 +4,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use quorumlog_api::{Reason, reasons};
+
 use super::health::{Health, Member, NodeReport, Promotion, active_leader};
-use crate::api::{Reason, reasons};
 
 /// A call of `quorumlog promote` that restores writes.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_store::format::proposed_ms;
 use tokio::time::timeout;
 
-use crate::broker::context::Context;
-use crate::store::format::proposed_ms;
+use crate::handlers::context::Context;
 
 /// The longest wait for the disk. A node whose report takes 0.5 s counts as unreachable.
 const READ_TIME_MAX: Duration = Duration::from_millis(150);
@@ -62,9 +62,10 @@ fn age_ms(
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_store::EntryBuilder;
+    use quorumlog_store::format::entry::begin_epoch_payload;
+
     use super::*;
-    use crate::store::EntryBuilder;
-    use crate::store::format::entry::begin_epoch_payload;
 
     #[test]
     fn the_first_missing_write_decides_and_a_deleted_entry_has_no_age() {

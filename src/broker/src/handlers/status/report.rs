@@ -5,6 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use quorumlog_api::{
+    ClientRequest, ClientResponse, NodeReportRequest, Reason, Refusal, RequestKind, reasons,
+};
+use quorumlog_config::{Config, standby_broker_id};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::env::random::process_id;
 use quorumlog_raft::group::{Blocker, Standing};
 use quorumlog_raft::{Group, NodeId, NodeName, ReplicaStatus, Role, Status, epoch_of, is_remote};
@@ -15,16 +22,9 @@ use super::assessment::assess;
 pub use super::health::FIELD;
 use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica, RetentionLimits};
 use super::{address, backlog, divergence, remedy, replica_lag, settings, warnings};
-use crate::api::{
-    ClientRequest, ClientResponse, NodeReportRequest, Reason, Refusal, RequestKind, reasons,
-};
-use crate::broker::context::Context;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::names::NodeNames;
-use crate::config::{Config, standby_broker_id};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
-use crate::protocol::permission::PERM_READ_WRITE;
+use crate::handlers::context::Context;
 
 pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
     RequestKind::NodeReport,

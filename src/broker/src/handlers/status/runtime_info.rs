@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
+use quorumlog_api::{Refusal, RequestKind};
+use quorumlog_config::Config;
+use quorumlog_protocol::body::runtime_info;
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::names::SCHEDULE_TOPIC;
 use quorumlog_raft::env::random::process_id;
 use quorumlog_raft::{NodeName, ReplicaStatus, Role, Status, WriteKind};
+use quorumlog_store::TransactionScope;
 
 use super::Reporting;
 use super::report;
 use super::runtime_keys;
-use crate::api::{Refusal, RequestKind};
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
 use crate::cluster::request::Request;
-use crate::config::Config;
-use crate::protocol::body::runtime_info;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::names::SCHEDULE_TOPIC;
-use crate::store::TransactionScope;
 
 pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
     RequestKind::Admin(code::GET_BROKER_RUNTIME_INFO),
@@ -56,7 +56,7 @@ pub(super) fn process_table(
     if let Some(file) = &config.file {
         put("configFile", file.display().to_string());
     }
-    put("quorumlogProfile", crate::config::PROFILE.to_string());
+    put("quorumlogProfile", quorumlog_config::PROFILE.to_string());
     put("quorumlogVersion", env!("CARGO_PKG_VERSION").to_string());
     table
 }

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{Datelike, Local, TimeZone};
+use quorumlog_config::live::{Values, values};
+use quorumlog_protocol::frame::VERSION;
+use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_raft::Status;
 use quorumlog_raft::env::Space;
+use quorumlog_store::state::counts::Count;
 use tokio::time::{sleep, timeout};
 
 use super::Reporting;
-use crate::broker::admin::rates::{own_rate, per_second};
-use crate::broker::context::traffic::{RateKey, SAMPLE_EVERY};
-use crate::config::live::{Values, values};
-use crate::protocol::frame::VERSION;
-use crate::protocol::names::TIMER_TOPIC;
-use crate::store::state::counts::Count;
+use crate::handlers::admin::rates::{own_rate, per_second};
+use crate::handlers::context::traffic::{RateKey, SAMPLE_EVERY};
 
 /// Timeout for disk reads, so that a slow disk does not block the status reply.
 const DISK_TIMEOUT: Duration = Duration::from_millis(100);

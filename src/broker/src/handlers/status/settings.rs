@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_api::{Names, Reason, reasons};
+
 use super::health::{GroupReport, Member, reports};
-use crate::api::{Names, Reason, reasons};
 
 /// The number of keys that the summary names. The advice names all of them.
 const SUMMARY_KEYS_MAX: usize = 3;

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 
 use super::address::AddressWatch;
 use super::backlog::WitnessSpaces;
-use crate::broker::context::{Context, impl_feature};
+use crate::handlers::context::{Context, impl_feature};
 
 /// The findings of leader placement.
 #[derive(Clone, Debug, Default)]

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
+use quorumlog_api::limits::{Gauge, Resource};
+use quorumlog_api::{Reason, reasons};
+
 use super::generations;
 use super::health::{Health, NodeReport};
-use crate::api::{Reason, reasons};
-use crate::broker::context::Context;
-use crate::limits::{Gauge, Resource};
+use crate::handlers::context::Context;
 
-/// The [fill](crate::limits::Limits::fill) above which a limit is reported.
+/// The [fill](quorumlog_api::limits::Limits::fill) above which a limit is reported.
 const FILL_WARNING: f64 = 0.8;
 /// The time for which a forced deletion or a failed one-way request is reported.
 const RECENT: Duration = Duration::from_secs(300);
@@ -41,7 +42,7 @@ pub(super) fn of_node(node: &Context, leads: bool) -> Vec<Reason> {
     warnings
 }
 
-/// Returns the [fill](crate::limits::Limits::fill) of a limit, if this node enforces it on a total.
+/// Returns the [fill](quorumlog_api::limits::Limits::fill) of a limit, if this node enforces it on a total.
 pub(crate) fn fill(node: &Context, gauge: &Gauge, leads: bool) -> Option<f64> {
     let applies = match gauge.resource {
         Resource::SendRate => false,

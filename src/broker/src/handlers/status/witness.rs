@@ -8,6 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use quorumlog_api::limits::Limits;
+use quorumlog_api::{ClientRequest, NodeReportRequest, Refusal};
+use quorumlog_config::Config;
+use quorumlog_protocol::body::runtime_info;
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
 use quorumlog_raft::tasks::Tasks;
 use quorumlog_raft::{Group, NodeId, NodeName, PeerService, Role, Status};
 use tokio::sync::watch;
@@ -16,14 +22,8 @@ use tokio::time::sleep;
 use super::health::{GroupReport, NodeReport, Tail};
 use super::report;
 use super::runtime_info::process_table;
-use crate::api::{ClientRequest, NodeReportRequest, Refusal};
 use crate::cluster::consistency::verdict::has_caught_up;
 use crate::cluster::witness::{ask_peers, not_served, serve_peer};
-use crate::config::Config;
-use crate::limits::Limits;
-use crate::protocol::body::runtime_info;
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
 
 /// The number of seconds over which the growth of the tail is measured.
 const GROWTH_SECONDS: usize = 30;

@@ -2,9 +2,8 @@
 
 use std::hash::Hash;
 
+use quorumlog_protocol::message::Record;
 use xxhash_rust::xxh3::Xxh3Default;
-
-use crate::protocol::message::Record;
 
 /// Returns a 128-bit hash of `value`. Collisions are negligible, so the hash can replace the value.
 pub(super) fn digest(value: impl Hash) -> u128 {

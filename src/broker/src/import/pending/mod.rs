@@ -14,6 +14,11 @@ pub(super) mod pops;
 pub(super) mod scheduled;
 mod transactions;
 
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::{
+    SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC, TRANSACTION_OP_TOPIC, is_pending_topic,
+};
+
 use self::pops::Pops;
 use self::scheduled::Scheduled;
 use self::transactions::Transactions;
@@ -21,10 +26,6 @@ use super::source::Source;
 use super::source::consume_queue::Place;
 use super::tables::{REVIVE_GROUP, TRANSACTION_GROUP, is_revive_topic};
 use crate::import::error::InvalidRecord;
-use crate::protocol::message::Record;
-use crate::protocol::names::{
-    SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC, TRANSACTION_OP_TOPIC, is_pending_topic,
-};
 
 /// Returns whether [`PendingMessages::observe`] needs the places of the records of an internal
 /// topic.

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::message::Record;
 use serde::Deserialize;
 
 use super::identity::digest;
 use crate::import::error::InvalidRecord;
-use crate::protocol::message::Record;
 
 /// The distance in the revive queue by which an acknowledgement may precede the processed offset
 /// and still count. Overdue timers reach that queue out of order.

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::message::{Record, property};
+use quorumlog_protocol::names::TIMER_TOPIC;
+
 use super::identity::{digest, identity};
 use crate::import::source::consume_queue::Place;
-use crate::protocol::message::{Record, property};
-use crate::protocol::names::TIMER_TOPIC;
 
 /// The coarsest precision of RocketMQ's timer wheel, in milliseconds.
 const PRECISION_MAX_MS: i64 = 1000;

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::message::{Record, SYS_FLAG_COMMIT, SYS_FLAG_TRANSACTION_MASK, property};
+use quorumlog_protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
+
 use super::identity::identity;
 use crate::import::error::InvalidRecord;
-use crate::protocol::message::{Record, SYS_FLAG_COMMIT, SYS_FLAG_TRANSACTION_MASK, property};
-use crate::protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
 
 /// The least number of recently ended transactions that are remembered. A check that races with the
 /// outcome appends its copy shortly after that outcome.

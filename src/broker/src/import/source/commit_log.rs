@@ -10,10 +10,10 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use bytes::Buf;
+use quorumlog_protocol::message::{Record, SYS_FLAG_BORN_HOST_V6, SYS_FLAG_STORE_HOST_V6};
 
 use super::files::{self, MappedFile};
 use crate::import::error::ImportError;
-use crate::protocol::message::{Record, SYS_FLAG_BORN_HOST_V6, SYS_FLAG_STORE_HOST_V6};
 
 const PLAIN_FILLER: u32 = 0xCBD4_3194;
 const DLEDGER_FILLER: u32 = u32::MAX;

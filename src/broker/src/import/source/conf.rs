@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use quorumlog_config::raw_properties;
+
 use super::files::read_small;
-use crate::config::raw_properties;
 use crate::import::error::ImportError;
 
 /// The keys and values of a RocketMQ broker's configuration. They are not validated.
@@ -48,7 +49,8 @@ impl BrokerConf {
             .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    pub(crate) fn number(&self, key: &str) -> Option<i64> {
+    /// Returns the value of a key, or `None` if the key is missing or is not an integer.
+    pub fn number(&self, key: &str) -> Option<i64> {
         self.value(key)?.parse().ok()
     }
 

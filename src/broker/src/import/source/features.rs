@@ -26,7 +26,7 @@ const BY_PATH: [(&str, &str); 8] = [
 ];
 
 /// The keys that move pending messages or consumer offsets to places that cannot be read.
-pub(crate) const BY_KEY: [(&str, &str); 4] = [
+pub const BY_KEY: [(&str, &str); 4] = [
     ("timerRocksDBEnable", "timers in RocksDB"),
     ("transRocksDBEnable", "transactions in RocksDB"),
     ("popConsumerKVServiceEnable", "POP state in RocksDB"),

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use bytes::Buf;
+use quorumlog_protocol::names::SELF_TEST_TOPIC;
 use serde::de::DeserializeOwned;
 
 use super::conf::BrokerConf;
@@ -10,7 +11,6 @@ use super::files::read_small;
 use crate::client::decode_json;
 use crate::import::error::{Findings, ImportError};
 use crate::import::tables::{OffsetTable, Tables, TopicTable};
-use crate::protocol::names::SELF_TEST_TOPIC;
 
 /// The progress of RocketMQ's timer wheel (`TimerCheckpoint`).
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,9 +1,9 @@
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::recorded::Samples;
+use quorumlog_store::read_file;
 
 use super::RecordedRole::{Master, Slave};
 use super::*;
-use crate::store::read_file;
 
 const SYNC: &str = "brokerRole=SYNC_MASTER\ninSyncReplicas=2";
 const ADAPTIVE: &str =

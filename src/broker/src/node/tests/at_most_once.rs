@@ -9,21 +9,21 @@ use std::cell::Cell;
 use std::fmt::Write;
 
 use futures_util::{StreamExt, stream};
+use quorumlog_api::{
+    AckRequest, Caller, ClientRequest, DeadLetterRequest, MessageReceipt, PopRequest, PopSource,
+    QueueAck, Refusal, ReleaseRequest, RenewRequest,
+};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::recall::RecallHandle;
 use quorumlog_raft::env::Net;
+use quorumlog_store::{Store, TransactionScope};
 use tokio::time::sleep;
 
 use super::group::{Group, Mode};
 use super::refusals::with_topic;
 use super::routes::{message_reference, valid};
 use super::*;
-use crate::api::{
-    AckRequest, Caller, ClientRequest, DeadLetterRequest, MessageReceipt, PopRequest, PopSource,
-    QueueAck, Refusal, ReleaseRequest, RenewRequest,
-};
 use crate::cluster::endpoint::Handler;
-use crate::protocol::codes::response;
-use crate::protocol::recall::RecallHandle;
-use crate::store::{Store, TransactionScope};
 
 pub(super) const UNKNOWN: &str = "unknown";
 
@@ -487,7 +487,7 @@ async fn faulty(kind: RequestKind, variant: usize, mode: Mode, fault: Fault) -> 
 }
 
 fn check_all(mode: Mode, fault: Fault) {
-    let endpoints = crate::broker::endpoints();
+    let endpoints = crate::handlers::endpoints();
     let mut endpoints: Vec<_> = endpoints.all().collect();
     endpoints.retain(|endpoint| !matches!(endpoint.handler, Handler::Read(..)));
     // The leader does not forward an action of its own client, so the action has no second copy.
@@ -606,7 +606,7 @@ async fn recall_relays(fault: Fault) -> usize {
     let mut registrations: Vec<_> = group.servers().map(connect).collect();
     for connection in &mut registrations {
         let (mut fields, _) = valid(code::REGISTER_BROKER).unwrap();
-        fields.push((crate::broker::naming::ALL_TOPICS, "true"));
+        fields.push((crate::handlers::naming::ALL_TOPICS, "true"));
         let header = connection
             .call(code::REGISTER_BROKER, &fields, TOPICS)
             .await

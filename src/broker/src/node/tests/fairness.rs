@@ -1,5 +1,7 @@
 //! The share of one connection in the window of the write stream, and the share of pops.
 
+use quorumlog_api::limits::Resource;
+use quorumlog_protocol::names::QUEUES_MAX;
 use tokio::time::sleep;
 
 use super::at_most_once::with;
@@ -7,8 +9,6 @@ use super::group::Mode;
 use super::refusals::with_topic;
 use super::routes::{prepared, valid};
 use super::*;
-use crate::limits::Resource;
-use crate::protocol::names::QUEUES_MAX;
 
 /// Connects from a port of its own, because the write stream identifies connections by address.
 fn client_at(server: &Server, port: u16) -> Client {

@@ -3,16 +3,17 @@
 //! The writer and the reader of a name share its constant, so a new value would pass every other
 //! test with a single version.
 
-use crate::access::password::ALLOW_WEAK;
-use crate::access::wire::WITH_PASSWORDS;
-use crate::broker::status::health;
-use crate::broker::{IDENTIFY, exchange};
+use quorumlog_config::live::OVERRIDDEN;
+use quorumlog_config::security_dir;
+use quorumlog_protocol::access::password::ALLOW_WEAK;
+use quorumlog_protocol::access::wire::WITH_PASSWORDS;
+use quorumlog_protocol::body::stats::DeletedUnread;
+use quorumlog_protocol::codes::request;
+use quorumlog_protocol::message::JsonRecord;
+
 use crate::cluster::availability;
-use crate::config::live::OVERRIDDEN;
-use crate::config::security_dir;
-use crate::protocol::body::stats::DeletedUnread;
-use crate::protocol::codes::request;
-use crate::protocol::message::JsonRecord;
+use crate::handlers::status::health;
+use crate::handlers::{IDENTIFY, exchange};
 
 #[test]
 fn request_codes() {

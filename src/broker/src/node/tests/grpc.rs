@@ -1,11 +1,11 @@
 //! Single calls to the gRPC port of a test server, for topic `t`.
 
 use prost::Message;
+use quorumlog_protocol::grpc::test_client::{Connection, headers};
+use quorumlog_protocol::grpc::{self, Code, Resource, Status};
 
 use super::at_most_once::UNKNOWN;
 use super::{LOCAL_CALLER, Server};
-use crate::protocol::grpc::test_client::{Connection, headers};
-use crate::protocol::grpc::{self, Code, Resource, Status};
 
 impl Server {
     /// Sends a message, and describes the status and the queue offset.

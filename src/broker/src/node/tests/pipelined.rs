@@ -1,12 +1,12 @@
 //! Writes whose handlers run while earlier writes are not applied yet.
 
+use quorumlog_protocol::codes::response::RPC_TIME_OUT;
 use tokio::time::sleep;
 
 use super::at_most_once::{plain, with};
 use super::group::Mode;
 use super::refusals::with_topic;
 use super::*;
-use crate::protocol::codes::response::RPC_TIME_OUT;
 
 impl Client {
     pub(super) async fn ask_commit(&mut self, offset: &str) -> i32 {

@@ -1,13 +1,13 @@
 //! Recall of a timer message, executed step by step so that retention moves the message in between.
 
 use futures_util::FutureExt;
+use quorumlog_api::Refusal;
+use quorumlog_protocol::names::TIMER_TOPIC;
 use tokio::runtime::Builder;
 
 use super::routes::{message_reference, valid};
 use super::*;
-use crate::api::Refusal;
 use crate::cluster::endpoint::{Handler, Prepared};
-use crate::protocol::names::TIMER_TOPIC;
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry() {

@@ -1,13 +1,13 @@
 //! The write stream while it refuses sends: other writes pass, and the refusals are definite.
 
+use quorumlog_protocol::codes::response::{
+    RPC_TIME_OUT, SERVICE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR,
+};
 use tokio::time::sleep;
 
 use super::group::{Group, Mode, member, start_member};
 use super::routes::valid;
 use super::*;
-use crate::protocol::codes::response::{
-    RPC_TIME_OUT, SERVICE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR,
-};
 
 const SEND: i32 = code::SEND_MESSAGE;
 

@@ -4,7 +4,7 @@ use quorumlog_raft::Role;
 
 use super::group::{Group, Mode};
 use super::*;
-use crate::broker::naming::{BrokerName, ServerKind, registration};
+use crate::handlers::naming::{BrokerName, ServerKind, registration};
 
 fn registers(server: &Server) -> bool {
     registration(&server.node, BrokerName::Group, ServerKind::RocketMq, None)

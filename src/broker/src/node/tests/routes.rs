@@ -1,7 +1,8 @@
 //! Properties that must hold for every entry of the endpoint table, including future entries.
 
+use quorumlog_protocol::message::{Record, parse_offset_message_id};
+
 use super::*;
-use crate::protocol::message::{Record, parse_offset_message_id};
 
 /// Returns the fields and body of a valid request with `code`. The tests fail for an endpoint that
 /// has no entry here.
@@ -267,7 +268,7 @@ pub(super) async fn message_reference(
 
 /// Returns each request code that the broker port serves, with its name and endpoint.
 fn all() -> Vec<(i32, &'static str, &'static Endpoint<Node>)> {
-    let endpoints = crate::broker::endpoints();
+    let endpoints = crate::handlers::endpoints();
     let served =
         |&(code, name)| Some((code, name, endpoints.find(Listener::Broker, kind_of(code))?));
     let mut rows: Vec<_> = code::ALL.iter().filter_map(served).collect();
@@ -380,7 +381,7 @@ async fn every_malformed_request_gets_a_response_and_every_error_a_remark() {
 
 #[test]
 fn every_endpoint_is_documented() {
-    let text = include_str!("../../../docs/reference/protocol.md");
+    let text = include_str!("../../../../../docs/reference/protocol.md");
     let rows = text.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| ")?.split(" | ");
         Some((cells.next()?, cells.next()?))

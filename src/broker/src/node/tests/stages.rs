@@ -1,12 +1,12 @@
 //! A delay in one stage of a write appears in that stage's histogram and in the warning.
 
 use futures_util::FutureExt;
+use quorumlog_store::Command;
 use tokio::time::{advance, sleep};
 
 use super::group::Mode;
 use super::refusals::with_topic;
 use super::*;
-use crate::store::Command;
 
 const DELAY: Duration = ms(120);
 

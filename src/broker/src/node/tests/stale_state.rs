@@ -1,12 +1,12 @@
 //! Responses of a node whose state may lack the latest writes.
 
+use quorumlog_protocol::codes::response::{RPC_TIME_OUT, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR};
 use tokio::time::sleep;
 
 use super::at_most_once::{UNKNOWN, plain, with};
 use super::group::{Group, Mode};
 use super::refusals::{pipeline, with_topic};
 use super::*;
-use crate::protocol::codes::response::{RPC_TIME_OUT, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR};
 
 /// Timers with which the write lease outlasts the steps of a test.
 const LONG_LEASE: &str = "raftElectionTimeoutMin=1500\nraftElectionTimeoutMax=3000";

@@ -5,17 +5,16 @@
 
 use std::fmt::Write;
 
+use quorumlog_config::live::read_changes;
+use quorumlog_protocol::access::password::ALLOW_WEAK;
+use quorumlog_protocol::access::wire::{AclInfo, UserInfo};
+use quorumlog_protocol::body::deletions::{GroupDeletions, TopicDeletions};
+use quorumlog_protocol::body::groups::GroupSettings;
+use quorumlog_protocol::body::{TopicSettings, from_json};
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::frame::Frame;
+use quorumlog_protocol::pop::SetRequestMode;
 use serde::{Deserialize, Serialize};
-
-use crate::access::password::ALLOW_WEAK;
-use crate::access::wire::{AclInfo, UserInfo};
-use crate::config::live::read_changes;
-use crate::protocol::body::deletions::{GroupDeletions, TopicDeletions};
-use crate::protocol::body::groups::GroupSettings;
-use crate::protocol::body::{TopicSettings, from_json};
-use crate::protocol::codes::request as code;
-use crate::protocol::frame::Frame;
-use crate::protocol::pop::SetRequestMode;
 
 /// The header fields that name an object or a new value, and hold no secret.
 #[rustfmt::skip]

@@ -10,6 +10,13 @@ use chrono::{DateTime, NaiveDateTime};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
+use quorumlog_api::limits::{SEND_WAIT_MAX, WriteClass};
+use quorumlog_api::{
+    Caller, Cause, ClientChannel, ClientRequest, Listener, Login, Outcome, Refusal, RequestKind,
+    Responder, Sdk, ServerCommand,
+};
+use quorumlog_protocol::access::{Secret, signature};
+use quorumlog_protocol::grpc::{Code, Status};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,16 +25,9 @@ use super::connection::Connection;
 use super::framing::{Charge, Input, Memory, Use};
 use super::libraries::{self, Library};
 use super::session::{Registration, Session};
-use super::status::require;
-use crate::access::{Secret, signature};
-use crate::api::{
-    Caller, Cause, ClientChannel, ClientRequest, Listener, Login, Outcome, Refusal, RequestKind,
-    Responder, Sdk, ServerCommand,
-};
-use crate::broker::Node;
+use super::status::{self, require};
 use crate::cluster::request::Request;
-use crate::limits::{SEND_WAIT_MAX, WriteClass};
-use crate::protocol::grpc::{Code, Status};
+use crate::handlers::Node;
 use crate::server::audit::{self, DENIALS};
 
 const CLIENT_ID_BYTES_MAX: usize = 255;
@@ -229,7 +229,7 @@ impl Call {
         if session.is_closed() {
             self.connection.unregister(&session);
         }
-        outcome?;
+        outcome.map_err(status::of_refusal)?;
         session.update(change);
         Ok(())
     }

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use hashbrown::HashSet;
 use parking_lot::Mutex;
+use quorumlog_api::limits::Admission;
+use quorumlog_api::{ClientChannel, Owner, Principal, next_id};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep_until};
 
 pub(super) use self::cancellations::{Cancellations, StreamId, WatchedStream};
 use super::framing::Memory;
 use super::session::Session;
-use crate::api::{ClientChannel, Owner, Principal, next_id};
-use crate::broker::Node;
-use crate::broker::connection_closed;
 use crate::cluster::router::Router;
-use crate::limits::Admission;
+use crate::handlers::Node;
+use crate::handlers::connection_closed;
 use crate::server::handshake::Identity;
 
 /// The number of sends with an unknown result that a node remembers.

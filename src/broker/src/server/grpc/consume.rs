@@ -9,6 +9,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use quorumlog_api::{
+    AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientChannel, ClientRequest,
+    ClientResponse, DeadLetterRequest, PopRequest, PopResponse, PopSource, QueueAck, Refusal,
+    next_id,
+};
+use quorumlog_protocol::body::{EXPRESSION_TAG, Subscription};
+use quorumlog_protocol::filter::lists_tag;
+use quorumlog_protocol::grpc::{self, Code, Content, Resource, Status, Timestamp};
+use quorumlog_protocol::message::{Record, split_records};
+use quorumlog_store::state::popped::POP_MESSAGES_MAX;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::renewal::{Renewal, UNRENEWED};
@@ -20,17 +30,7 @@ use super::message::{from_record, is_compressed};
 use super::session::Session;
 use super::status::{self, combined, require};
 use super::telemetry::{POLL_MAX, no_lite_topics, subscription};
-use crate::api::{
-    AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientChannel, ClientRequest,
-    ClientResponse, DeadLetterRequest, PopRequest, PopResponse, PopSource, QueueAck, Refusal,
-    next_id,
-};
 use crate::cluster::CATCH_UP_TIMEOUT;
-use crate::protocol::body::{EXPRESSION_TAG, Subscription};
-use crate::protocol::filter::lists_tag;
-use crate::protocol::grpc::{self, Code, Content, Resource, Status, Timestamp};
-use crate::protocol::message::{Record, split_records};
-use crate::store::state::popped::POP_MESSAGES_MAX;
 
 /// The shortest long poll and the bounds of an invisible time, as in RocketMQ's proxy.
 const POLL_MIN: Duration = Duration::from_secs(5);
@@ -236,7 +236,7 @@ async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopRespon
             Ok(_) if has_time => {}
             Ok(_) => return Err(nothing()),
             Err(refusal) if has_time && is_election(call, &refusal) => {}
-            Err(refusal) => return Err(refusal.into()),
+            Err(refusal) => return Err(status::of_refusal(refusal)),
         }
         sleep_until(until.min(Instant::now() + RETRY_PAUSE)).await;
         // A deletion of the group also ends a pop early, and the next pop would create the group
@@ -423,7 +423,7 @@ async fn acknowledged(call: &Call, request: ClientRequest) -> Result<(), Status>
                 "INVALID_RECEIPT_HANDLE in receipt_handle: {refusal}"
             ))
         }
-        _ => refusal.into(),
+        _ => status::of_refusal(refusal),
     })
 }
 

@@ -12,13 +12,12 @@ use http_body_util::BodyExt;
 use hyper::Response;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use parking_lot::Mutex;
+use quorumlog_api::limits::{Account, BACKLOG_BYTES, LargeFramePermit, holding};
 use tokio::sync::{Notify, watch};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, EncodeBody};
 use tonic_prost::ProstEncoder;
-
-use crate::limits::{Account, BACKLOG_BYTES, LargeFramePermit, holding};
 
 /// The flow control window of a call: the bytes that can arrive while the call is not reading.
 pub(super) const STREAM_WINDOW_BYTES: usize = 256 * 1024;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::api::{AckRequest, HalfMessageRef, MessageReceipt};
-use crate::protocol::names::pop_retry_topic;
+use quorumlog_api::{AckRequest, HalfMessageRef, MessageReceipt};
+use quorumlog_protocol::names::pop_retry_topic;
 
 /// Identifies one delivery of a message, given the group and the topic of the call.
 #[derive(Clone, Debug, PartialEq, Eq)]

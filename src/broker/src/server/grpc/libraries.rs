@@ -6,8 +6,8 @@
 
 use std::ops::RangeInclusive;
 
-use crate::api::Language;
-use crate::protocol::header::language_number;
+use quorumlog_api::Language;
+use quorumlog_protocol::header::language_number;
 
 /// The addresses that a route gives a client for each broker group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

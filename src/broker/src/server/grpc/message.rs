@@ -5,18 +5,18 @@
 
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
-
-use super::status::{self, require};
-use crate::api::{MessageType, SendRequest, TypedSend};
-use crate::limits::Pacer;
-use crate::protocol::grpc::{
+use quorumlog_api::limits::Pacer;
+use quorumlog_api::{MessageType, SendRequest, TypedSend};
+use quorumlog_protocol::grpc::{
     self, Code, Encoding, Message, Resource, Status, SystemProperties, Timestamp,
 };
-use crate::protocol::message::{
+use quorumlog_protocol::message::{
     Properties, Record, SYS_FLAG_COMPRESSED, SYS_FLAG_PREPARED, offset_message_id, property,
     push_property, tags_code,
 };
-use crate::protocol::names::is_dlq_topic;
+use quorumlog_protocol::names::is_dlq_topic;
+
+use super::status::{self, require};
 
 const USER_PROPERTIES_MAX: usize = 128;
 /// The limit for the user properties, the tag and the keys together, in bytes.
@@ -267,14 +267,13 @@ fn type_of(properties: Properties<'_>) -> MessageType {
     }
 }
 
-impl From<MessageType> for grpc::MessageType {
-    fn from(message_type: MessageType) -> grpc::MessageType {
-        match message_type {
-            MessageType::Normal => grpc::MessageType::Normal,
-            MessageType::Fifo => grpc::MessageType::Fifo,
-            MessageType::Delay => grpc::MessageType::Delay,
-            MessageType::Transaction => grpc::MessageType::Transaction,
-        }
+/// Converts a message type to its value in the gRPC protocol.
+pub(super) fn wire_type(message_type: MessageType) -> grpc::MessageType {
+    match message_type {
+        MessageType::Normal => grpc::MessageType::Normal,
+        MessageType::Fifo => grpc::MessageType::Fifo,
+        MessageType::Delay => grpc::MessageType::Delay,
+        MessageType::Transaction => grpc::MessageType::Transaction,
     }
 }
 
@@ -350,7 +349,7 @@ fn system_properties(record: &Record<'_>, topic: &str) -> SystemProperties {
     let priority = properties.number(property::PRIORITY);
     let message_type = match type_of(properties) {
         MessageType::Normal if priority.is_some() => grpc::MessageType::Priority,
-        other => other.into(),
+        other => wire_type(other),
     };
     SystemProperties {
         priority,

@@ -7,17 +7,18 @@ use futures_util::stream::{self, StreamExt};
 use http_body_util::BodyExt;
 use hyper::{HeaderMap, Request, Response};
 use prost::Message;
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::frame::FRAME_BYTES_MAX;
+use quorumlog_protocol::grpc::{self, Code, Content, PATH_PREFIX, Status};
 use tokio::time::Instant;
 use tonic::body::Body;
 
 use super::call::{Call, authenticate};
 use super::connection::{Connection, StreamId};
 use super::framing::{Input, Reader, Use, count_fields, respond};
+use super::status;
 use super::{consume, produce, routes, telemetry};
 use crate::cluster::stats::metrics;
-use crate::protocol::codes::request as code;
-use crate::protocol::frame::FRAME_BYTES_MAX;
-use crate::protocol::grpc::{self, Code, Content, PATH_PREFIX, Status};
 
 /// The memory of a call beyond its messages and headers, in bytes.
 const CALL_BYTES: usize = 12 * 1024;
@@ -168,7 +169,7 @@ async fn open_telemetry(incoming: Incoming) -> Served {
         _turn: None,
     };
     let call = login
-        .map_err(Status::from)
+        .map_err(status::of_refusal)
         .and_then(|login| Call::begin(&connection, "Telemetry", headers, login, input))
         .map_err(telemetry::stream_error)?;
     Ok(respond(
@@ -230,7 +231,7 @@ impl Incoming {
     ) -> Result<Result<(Call, Bytes), Status>, tonic::Status> {
         let login = match authenticate(&self.connection, method, &self.headers).await {
             Ok(login) => login,
-            Err(refusal) => return Ok(Err(refusal.into())),
+            Err(refusal) => return Ok(Err(status::of_refusal(refusal))),
         };
         let bytes_max = if method == "SendMessage" {
             FRAME_BYTES_MAX

@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use quorumlog_api::limits::Admission;
 use quorumlog_raft::env::{ClientListener, ClientSocket};
 use quorumlog_raft::tasks::Tasks;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Connection, Service};
-use crate::broker::Node;
 use crate::cluster::endpoint::authorizer::Knowledge;
 use crate::cluster::router::Router;
 use crate::cluster::wait_for_change;
-use crate::limits::Admission;
+use crate::handlers::Node;
 use crate::server::gateway::Gateway;
 use crate::server::handshake::{Protocol, open};
 use crate::server::listener::{ACCEPT_PAUSE, accept};

@@ -2,27 +2,27 @@
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
+use quorumlog_api::{
+    self as api, AckStatus, Cause, ClientRequest, ClientResponse, HalfMessageRef, MessageType,
+    Outcome, RecallRequest, Refusal, SendRequest,
+};
+use quorumlog_protocol::access::LoginId;
+use quorumlog_protocol::frame::FRAME_BYTES_MAX;
+use quorumlog_protocol::grpc::{
+    Code, EndTransactionRequest, EndTransactionResponse, Message, RecallMessageRequest,
+    RecallMessageResponse, SendMessageRequest, SendMessageResponse, SendResultEntry, Status,
+    TransactionResolution,
+};
+use quorumlog_protocol::recall::RecallHandle;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::call::Call;
-use crate::access::LoginId;
 
 use super::handles::{parse_transaction_id, transaction_id};
 use super::message::{SendContext, is_compressed, to_send};
 use super::session::{Registration, Sent};
 use super::status::{self, combined, of_replication, require, unexpected};
-use crate::api::{
-    self, AckStatus, Cause, ClientRequest, ClientResponse, HalfMessageRef, MessageType, Outcome,
-    RecallRequest, Refusal, SendRequest,
-};
-use crate::broker::naming::relay_recall;
-use crate::protocol::frame::FRAME_BYTES_MAX;
-use crate::protocol::grpc::{
-    Code, EndTransactionRequest, EndTransactionResponse, Message, RecallMessageRequest,
-    RecallMessageResponse, SendMessageRequest, SendMessageResponse, SendResultEntry, Status,
-    TransactionResolution,
-};
-use crate::protocol::recall::RecallHandle;
+use crate::handlers::naming::relay_recall;
 
 /// The most messages in one call. Each message is a write of its own.
 const MESSAGES_MAX: usize = 1024;
@@ -106,7 +106,9 @@ fn admit(call: &Call, messages: &[Message]) -> Result<(), Status> {
     };
     let results = &call.node().cluster.stats.send_results;
     let authorized = call.authorize(ClientRequest::Send(send));
-    Ok(authorized.inspect_err(|refusal| results.count(&Err(refusal.clone())))?)
+    authorized
+        .inspect_err(|refusal| results.count(&Err(refusal.clone())))
+        .map_err(status::of_refusal)
 }
 
 /// Checks all messages of a call, and returns their sends.
@@ -216,7 +218,7 @@ fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
         call.node().cluster.stats.send_results.count(&outcome);
         let sent = match outcome {
             Ok(ClientResponse::Send(sent)) => sent,
-            other => return failed(other.map_or_else(Status::from, |_| unexpected())),
+            other => return failed(other.map_or_else(status::of_refusal, |_| unexpected())),
         };
         let position = sent.positions.first().map_or(0, |first| *first as i64);
         let half = |producer_group| HalfMessageRef {
@@ -299,7 +301,7 @@ pub(super) async fn end_transaction(
     };
     match call.request(ClientRequest::EndTransaction(end)).await {
         Err(refusal) if refusal.cause() == Some(Cause::MessageNotFound) => Err(invalid()),
-        Err(refusal) => Err(refusal.into()),
+        Err(refusal) => Err(status::of_refusal(refusal)),
         Ok(_) => Ok(EndTransactionResponse::default()),
     }
 }
@@ -316,14 +318,21 @@ pub(super) async fn recall(
     // it runs here, once.
     let (node, handle) = (call.node(), RecallHandle::decode(&recall.handle));
     if let Some(handle) = handle.filter(|handle| handle.broker_name != node.config.broker_name) {
-        call.authorize(ClientRequest::Recall(recall.clone()))?;
-        relay_recall(&node.naming, &handle.broker_name, &recall).await?;
+        call.authorize(ClientRequest::Recall(recall.clone()))
+            .map_err(status::of_refusal)?;
+        relay_recall(&node.naming, &handle.broker_name, &recall)
+            .await
+            .map_err(status::of_refusal)?;
         return Ok(RecallMessageResponse {
             status: Some(of_replication(AckStatus::Replicated)),
             message_id: handle.unique_key,
         });
     }
-    match call.request(ClientRequest::Recall(recall)).await? {
+    match call
+        .request(ClientRequest::Recall(recall))
+        .await
+        .map_err(status::of_refusal)?
+    {
         ClientResponse::Recall(recalled) => Ok(RecallMessageResponse {
             status: Some(of_replication(recalled.status)),
             message_id: recalled.unique_key,

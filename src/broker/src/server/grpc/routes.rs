@@ -9,18 +9,19 @@
 use std::net::SocketAddr;
 
 use prost::Message as _;
-
-use super::call::Call;
-use super::libraries::Routes;
-use super::status::{self, require, unexpected};
-use crate::api::{
+use quorumlog_api::{
     ClientRequest, ClientResponse, GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse,
 };
-use crate::protocol::grpc::{
+use quorumlog_protocol::grpc::{
     Address, AddressScheme, Assignment, Broker, Code, Endpoints, MessageQueue, MessageType,
     Permission, QueryAssignmentRequest, QueryAssignmentResponse, QueryRouteRequest,
     QueryRouteResponse, Resource, Status,
 };
+
+use super::call::Call;
+use super::libraries::Routes;
+use super::message::wire_type;
+use super::status::{self, require, unexpected};
 
 /// Returns the shape of the routes for a client.
 fn routes_of(call: &Call, access_point: Option<&Endpoints>) -> Routes {
@@ -98,7 +99,11 @@ async fn layout(
         topic: topic.to_string(),
         consumer_group,
     };
-    match call.request(ClientRequest::Layout(request)).await? {
+    match call
+        .request(ClientRequest::Layout(request))
+        .await
+        .map_err(status::of_refusal)?
+    {
         ClientResponse::Layout(layout) => Ok(layout),
         _ => Err(unexpected()),
     }
@@ -122,7 +127,7 @@ fn accepted_types(call: &Call, layout: &LayoutResponse) -> Vec<i32> {
     // Only a group that has the topic knows its type. The groups check each send again.
     let is_unknown = layout.groups.iter().all(|group| group.name != *own_name);
     let priority = (layout.message_types.is_empty() || is_unknown).then_some(MessageType::Priority);
-    let others = layout.message_types.iter().copied().map(MessageType::from);
+    let others = layout.message_types.iter().copied().map(wire_type);
     others.chain(priority).map(i32::from).collect()
 }
 

@@ -14,6 +14,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message as _;
+use quorumlog_api::{ClientChannel, HalfMessageRef, Outcome, ServerCommand, next_id};
+use quorumlog_protocol::body::{ConsumeType, ConsumerData, Heartbeat, Subscription};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::grpc::{self, Code, Command, Status, TelemetryCommand};
+use quorumlog_protocol::message::{Record, property};
 use serde_json::json;
 use tokio::sync::{SetOnce, mpsc, oneshot};
 use tokio::time::Instant;
@@ -22,12 +28,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::framing::{Charge, Memory, Use};
 use super::handles::transaction_id;
 use super::message::from_record;
-use crate::api::{ClientChannel, HalfMessageRef, Outcome, ServerCommand, next_id};
-use crate::protocol::body::{ConsumeType, ConsumerData, Heartbeat, Subscription};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::grpc::{self, Code, Command, Status, TelemetryCommand};
-use crate::protocol::message::{Record, property};
 
 /// The number of attempt ids that a session remembers.
 const HISTORY_MAX: usize = 128;

@@ -1,31 +1,30 @@
 //! The status codes of refusals and invalid names. They follow RocketMQ's proxy.
 
-use crate::api::{AckStatus, Cause, Refusal};
-use crate::protocol::grpc::{Code, Resource, Status};
-use crate::protocol::names;
+use quorumlog_api::{AckStatus, Cause, Refusal};
+use quorumlog_protocol::grpc::{Code, Resource, Status};
+use quorumlog_protocol::names;
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Status {
-        let (code, prefix) = match refusal {
-            Refusal::Invalid { cause, message } => return code_of(cause).because(message),
-            Refusal::NotHere(outcome) => {
-                return outcome.map_or_else(Status::from, |_| unexpected());
-            }
-            Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => (
-                Code::HaNotAvailable,
-                "[REFUSED] in-sync replicas not enough:",
-            ),
-            Refusal::Unavailable(_) => (Code::HaNotAvailable, "[REFUSED]"),
-            Refusal::DiskFull { .. } | Refusal::ReplicasFull | Refusal::WitnessFull => (
-                Code::InternalServerError,
-                "[REFUSED] service not available now:",
-            ),
-            Refusal::TooLarge { .. } => (Code::MessageBodyTooLarge, "[REFUSED]"),
-            Refusal::Busy(_) => (Code::TooManyRequests, "[REFUSED] broker busy:"),
-            Refusal::Unknown(_) => (Code::ProxyTimeout, "[UNKNOWN]"),
-        };
-        code.because(format!("{prefix} {refusal}"))
-    }
+/// Returns the status of a refused request, or of a request with an unknown result.
+pub(super) fn of_refusal(refusal: Refusal) -> Status {
+    let (code, prefix) = match refusal {
+        Refusal::Invalid { cause, message } => return code_of(cause).because(message),
+        Refusal::NotHere(outcome) => {
+            return outcome.map_or_else(of_refusal, |_| unexpected());
+        }
+        Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => (
+            Code::HaNotAvailable,
+            "[REFUSED] in-sync replicas not enough:",
+        ),
+        Refusal::Unavailable(_) => (Code::HaNotAvailable, "[REFUSED]"),
+        Refusal::DiskFull { .. } | Refusal::ReplicasFull | Refusal::WitnessFull => (
+            Code::InternalServerError,
+            "[REFUSED] service not available now:",
+        ),
+        Refusal::TooLarge { .. } => (Code::MessageBodyTooLarge, "[REFUSED]"),
+        Refusal::Busy(_) => (Code::TooManyRequests, "[REFUSED] broker busy:"),
+        Refusal::Unknown(_) => (Code::ProxyTimeout, "[UNKNOWN]"),
+    };
+    code.because(format!("{prefix} {refusal}"))
 }
 
 fn code_of(cause: Cause) -> Code {

@@ -4,6 +4,14 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message as _;
+use quorumlog_api::{ClientRequest, Refusal, ReleaseRequest, UnregisterRequest};
+use quorumlog_protocol::body::{EXPRESSION_TAG, Subscription};
+use quorumlog_protocol::grpc::{
+    self, ClientType, Code, Command, Duration, FilterExpression, FilterType, PubSub, RetryPolicy,
+    Settings, Status, Strategy, TelemetryCommand,
+};
+use quorumlog_store::SubscriptionGroupConfig;
+use quorumlog_store::state::popped::POP_MESSAGES_MAX;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -14,15 +22,7 @@ use super::libraries::Backoff;
 use super::message::is_compressed;
 use super::session::{Outgoing, Sent};
 use super::status::{self, require};
-use crate::api::{ClientRequest, Refusal, ReleaseRequest, UnregisterRequest};
-use crate::broker::Node;
-use crate::protocol::body::{EXPRESSION_TAG, Subscription};
-use crate::protocol::grpc::{
-    self, ClientType, Code, Command, Duration, FilterExpression, FilterType, PubSub, RetryPolicy,
-    Settings, Status, Strategy, TelemetryCommand,
-};
-use crate::store::SubscriptionGroupConfig;
-use crate::store::state::popped::POP_MESSAGES_MAX;
+use crate::handlers::Node;
 
 /// The length of a push consumer's long polls, which is also the longest long poll.
 pub(super) const POLL_MAX: std::time::Duration = std::time::Duration::from_secs(20);
@@ -233,9 +233,9 @@ async fn subscribe(
         && let Err(reason) = node.cluster.verdict().local_reads
     {
         let why = format!("the group {group} is unknown to this node, which {reason}");
-        return Err(Refusal::Unavailable(why).into());
+        return Err(status::of_refusal(Refusal::Unavailable(why)));
     }
-    Ok(node.group_or_new(&group)?)
+    node.group_or_new(&group).map_err(status::of_refusal)
 }
 
 /// Converts a filter to a subscription that supersedes all earlier ones.
@@ -331,7 +331,8 @@ pub(super) async fn terminate(
             consumer_group: Some(group.clone()),
         };
         call.request_as_member(ClientRequest::Unregister(leaving))
-            .await?;
+            .await
+            .map_err(status::of_refusal)?;
         // The long polls of the client must end first, or they would take the released messages.
         call.connection.end_session(&call.client_id);
         // If this fails, the leader releases the messages when it notices that the client has left.

@@ -3,6 +3,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use quorumlog_api::limits::{Limits, Resource};
+use quorumlog_protocol::frame::{Reply, encode_request};
+use quorumlog_protocol::header::SentExt;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::env::real::bound_socket;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split};
@@ -11,10 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
 use super::*;
-use crate::limits::{Limits, Resource};
 use crate::node::tests::until;
-use crate::protocol::frame::{Reply, encode_request};
-use crate::protocol::header::SentExt;
 
 /// Echoes the body of each request. The reply to code 777 waits for the next request. Code 778
 /// gets a 4 MiB reply, and code 779 an empty reply.

@@ -11,18 +11,18 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
+use quorumlog_api::limits::{Account, BACKLOG_BYTES, Buffers, UNRESERVED_BYTES_MAX, WriteClass};
+use quorumlog_api::{
+    Cause, ClientChannel, ClientResponse, Listener, Outcome, Owner, Principal, RequestKind,
+    ServerCommand,
+};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::{Frame, Reply, encode_request};
+use quorumlog_protocol::header::{FLAG_ONEWAY, Header};
 use tokio::sync::{Notify, oneshot};
 
 use super::dispatch::FrameOrigin;
 use super::{encode, send_back};
-use crate::api::{
-    Cause, ClientChannel, ClientResponse, Listener, Outcome, Owner, Principal, RequestKind,
-    ServerCommand,
-};
-use crate::limits::{Account, BACKLOG_BYTES, Buffers, UNRESERVED_BYTES_MAX, WriteClass};
-use crate::protocol::codes::response;
-use crate::protocol::frame::{Frame, Reply, encode_request};
-use crate::protocol::header::{FLAG_ONEWAY, Header};
 use crate::server::handshake::Identity;
 
 /// Reading from a client's connection pauses while the send buffer holds more bytes than this.
@@ -52,7 +52,7 @@ pub(crate) struct Client {
     pub id: u64,
     pub peer: SocketAddr,
     pub principal: Principal,
-    /// See [`Caller::is_peer`](crate::api::Caller::is_peer).
+    /// See [`Caller::is_peer`](quorumlog_api::Caller::is_peer).
     pub is_peer: bool,
     /// The connection's share of `maxClientBufferBytes`.
     pub account: Account,
@@ -142,7 +142,7 @@ impl Client {
     /// Returns a connection of an admin on loopback, without limits.
     #[cfg(test)]
     pub(crate) fn local(id: u64) -> Arc<Client> {
-        let limits = crate::limits::Limits::new(&Default::default());
+        let limits = quorumlog_api::limits::Limits::new(&Default::default());
         let identity = Identity {
             id,
             peer: ([127, 0, 0, 1], 4000).into(),

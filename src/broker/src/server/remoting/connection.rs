@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::ClientChannel;
+use quorumlog_api::limits::{Admission, Priority};
 use quorumlog_raft::env::ClientSocket;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -11,8 +13,6 @@ use super::activity::Activity;
 use super::client::Client;
 use super::read::{Handler, read_requests};
 use super::write::write_replies;
-use crate::api::ClientChannel;
-use crate::limits::{Admission, Priority};
 use crate::server::gateway::Gateway;
 use crate::server::handshake::{Protocol, open};
 

@@ -7,20 +7,20 @@ mod send;
 
 use std::time::Duration;
 
-use crate::api::{
+use quorumlog_api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientRequest, CommitOffsetRequest,
     ConsumerListRequest, EndTransactionRequest, HalfMessageRef, LockRequest, MessageReceipt,
     NotificationRequest, PeekRequest, PopRequest, PopSource, PullRequest, QueryOffsetRequest,
     QueueAck, QueuePosition, QueuePositionRequest, RecallRequest, Refusal, ReplyRequest,
     RequestKind, RouteRequest, SendBackRequest, UnlockRequest, UnregisterRequest,
 };
-use crate::protocol::body::{CheckClientConfig, Heartbeat, LockBatch, from_json};
-use crate::protocol::codes::request as code;
-use crate::protocol::frame::Frame;
-use crate::protocol::header::{Ext, FieldError};
-use crate::protocol::message::{SYS_FLAG_COMMIT, SYS_FLAG_ROLLBACK};
-use crate::protocol::names::resolve_pop_retry_alias;
-use crate::protocol::pop::BatchAcks;
+use quorumlog_protocol::body::{CheckClientConfig, Heartbeat, LockBatch, from_json};
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::frame::Frame;
+use quorumlog_protocol::header::{Ext, FieldError};
+use quorumlog_protocol::message::{SYS_FLAG_COMMIT, SYS_FLAG_ROLLBACK};
+use quorumlog_protocol::names::resolve_pop_retry_alias;
+use quorumlog_protocol::pop::BatchAcks;
 
 /// Bits of a pull's `sysFlag`, from RocketMQ's `PullSysFlag`.
 const PULL_COMMIT_OFFSET: i32 = 1;

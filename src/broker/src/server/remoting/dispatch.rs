@@ -4,25 +4,25 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::{ClaimedIdentity, LogRateLimit};
+use quorumlog_api::{
+    Caller, ClientChannel, Language, Listener, Login, Outcome, Principal, Refusal, RequestKind,
+    Responder, Sdk,
+};
+use quorumlog_protocol::access::{Secret, signature};
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::frame::{Frame, Reply};
+use quorumlog_protocol::unsupported;
 use tokio::time::Instant;
 
 use super::decode::{decode, kind_of};
 use super::encode::Encoder;
-use crate::access::{Secret, signature};
-use crate::api::{
-    Caller, ClientChannel, Language, Listener, Login, Outcome, Principal, Refusal, RequestKind,
-    Responder, Sdk,
-};
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::{Audience, Endpoints};
 use crate::cluster::request::Request;
 use crate::cluster::router::Router;
 use crate::cluster::stats::Stats;
 use crate::cluster::stats::metrics::Call;
-use crate::limits::{ClaimedIdentity, LogRateLimit};
-use crate::protocol::codes::request as code;
-use crate::protocol::frame::{Frame, Reply};
-use crate::protocol::unsupported;
 use crate::server::audit::{self, AdminRequest};
 
 static ONE_WAY_LINES: LogRateLimit = LogRateLimit::new();

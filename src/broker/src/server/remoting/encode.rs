@@ -1,21 +1,21 @@
 //! Converts typed outcomes and server commands into remoting frames.
 
 use bytes::Bytes;
-
-use super::decode::kind_of;
-use crate::api::{
+use quorumlog_api::{
     AckStatus, AssignmentResponse, Cause, ClientResponse, Outcome, PopResponse, PullResponse,
     PullStatus, Refusal, RequestKind, SendResponse, ServerCommand,
 };
-use crate::protocol::body::{consumer_ids, json, locked_queues};
-use crate::protocol::codes::{request, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::header::{Header, SentExt};
-use crate::protocol::message::{
+use quorumlog_protocol::body::{consumer_ids, json, locked_queues};
+use quorumlog_protocol::codes::{request, response};
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::header::{Header, SentExt};
+use quorumlog_protocol::message::{
     Record, offset_message_id, offset_message_ids, property, records, rename_topic,
 };
-use crate::protocol::names::{self, REGION};
-use crate::protocol::pop::{Assignment, Assignments};
+use quorumlog_protocol::names::{self, REGION};
+use quorumlog_protocol::pop::{Assignment, Assignments};
+
+use super::decode::kind_of;
 
 /// Clients recognize the receipt of an orderly pop by this `reviveQid`.
 const ORDERLY_REVIVE_QUEUE: i32 = 999;

@@ -14,6 +14,14 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use futures_util::future::BoxFuture;
+use quorumlog_api::limits::{
+    Admission, ClaimedIdentity, LargeFramePermit, LogRateLimit, LoginAttempt, Pacer, Priority,
+    SEND_WAIT_MAX, SendOrigin,
+};
+use quorumlog_api::{ClientChannel, RequestKind};
+use quorumlog_protocol::codes::request::SEND_BATCH_MESSAGE;
+use quorumlog_protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
+use quorumlog_protocol::header::LANGUAGE_GO;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -23,14 +31,6 @@ use super::activity::Activity;
 use super::client::{Client, Cost, ReplySlot};
 use super::decode::kind_of;
 use super::dispatch::Arrival;
-use crate::api::{ClientChannel, RequestKind};
-use crate::limits::{
-    Admission, ClaimedIdentity, LargeFramePermit, LogRateLimit, LoginAttempt, Pacer, Priority,
-    SEND_WAIT_MAX, SendOrigin,
-};
-use crate::protocol::codes::request::SEND_BATCH_MESSAGE;
-use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
-use crate::protocol::header::LANGUAGE_GO;
 
 /// The bounds, in bytes, of the size of one socket read. The size doubles after a full read and
 /// halves after a short read.

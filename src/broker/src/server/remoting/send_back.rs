@@ -7,12 +7,11 @@
 
 use std::net::SocketAddr;
 
+use quorumlog_api::limits::LogRateLimit;
+use quorumlog_protocol::codes::request;
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::header::{Header, LANGUAGE_GO};
 use quorumlog_raft::sabotage::{self, Sabotage};
-
-use crate::limits::LogRateLimit;
-use crate::protocol::codes::request;
-use crate::protocol::frame::Reply;
-use crate::protocol::header::{Header, LANGUAGE_GO};
 
 static WITHHELD_LINES: LogRateLimit = LogRateLimit::new();
 

@@ -5,13 +5,13 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use quorumlog_api::ClientChannel;
+use quorumlog_api::limits::Pacer;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::activity::Activity;
 use super::client::{Client, Outgoing};
-use crate::api::ClientChannel;
-use crate::limits::Pacer;
 
 /// The maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 64;

@@ -15,19 +15,19 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use quorumlog_api::{Reason, reasons};
+use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::names::FRONT;
 use quorumlog_raft::tasks::detach;
 use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::api::{Reason, reasons};
-use crate::broker::Node;
-use crate::broker::status::health::{GroupReport, Member, State};
-use crate::broker::status::report;
 use crate::client::{ClientError, Connector, Request};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::names::FRONT;
+use crate::handlers::Node;
+use crate::handlers::status::health::{GroupReport, Member, State};
+use crate::handlers::status::report;
 
 /// The time limit for one server, including the connect. A group report can take 500 ms.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

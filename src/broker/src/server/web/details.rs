@@ -6,24 +6,24 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use quorumlog_api::reasons;
+use quorumlog_api::{ClientRequest, ClientResponse};
+use quorumlog_protocol::access::Actions;
+use quorumlog_protocol::attributes::{Scope, has_effect};
+use quorumlog_protocol::body::connections::{self, Connection};
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::frame::Frame;
+use quorumlog_protocol::header::{SentExt, language_name};
+use quorumlog_protocol::names;
+use quorumlog_store::QueueLag;
 use serde_json::{Value, json};
 
 use super::login::Rights;
 use super::query::{PAGE_ROWS, Query, QueryError};
 use super::tables::{self, age_ms};
 use super::trend::LagTrend;
-use crate::access::Actions;
-use crate::api::reasons;
-use crate::api::{ClientRequest, ClientResponse};
-use crate::broker::Node;
-use crate::broker::context::attributes::{is_priority, read as stored_attributes};
-use crate::protocol::attributes::{Scope, has_effect};
-use crate::protocol::body::connections::{self, Connection};
-use crate::protocol::codes::request as code;
-use crate::protocol::frame::Frame;
-use crate::protocol::header::{SentExt, language_name};
-use crate::protocol::names;
-use crate::store::QueueLag;
+use crate::handlers::Node;
+use crate::handlers::context::attributes::{is_priority, read as stored_attributes};
 
 /// Maximum number of members that the view of a consumer group lists.
 const MEMBERS_MAX: usize = 200;

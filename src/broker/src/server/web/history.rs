@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::broker::Node;
-use crate::broker::status::health::{GroupReport, Health, NodeReport, Replica, State};
-use crate::broker::status::report;
+use crate::handlers::Node;
+use crate::handlers::status::health::{GroupReport, Health, NodeReport, Replica, State};
+use crate::handlers::status::report;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 /// Number of samples to keep, which covers five minutes.

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::{Request, StatusCode, header};
+use quorumlog_api::Caller;
+use quorumlog_protocol::access::{Actions, Denied, Grant, Kind, Secret};
 
 use super::query::Query;
-use crate::access::{Actions, Denied, Grant, Kind, Secret};
-use crate::api::Caller;
-use crate::broker::Node;
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::needs;
+use crate::handlers::Node;
 use crate::server::audit;
 use crate::tls::Transport;
 

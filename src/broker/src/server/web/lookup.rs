@@ -6,21 +6,21 @@
 use std::net::ToSocketAddrs;
 
 use bytes::Bytes;
+use quorumlog_api::reasons;
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::{
+    Record, SYS_FLAG_COMPRESSED, decompress, offset_message_id, parse_offset_message_id,
+    split_records,
+};
+use quorumlog_protocol::names;
+use quorumlog_store::{
+    KeyKind, KeyQuery, KeySearch, PendingMessage, QueueLag, ReadLimits, ReadOutcome, StoreError,
+};
 use serde_json::{Value, json};
 
 use super::login::Rights;
 use super::query::{Query, QueryError};
-use crate::api::reasons;
-use crate::broker::Node;
-use crate::protocol::filter::Filter;
-use crate::protocol::message::{
-    Record, SYS_FLAG_COMPRESSED, decompress, offset_message_id, parse_offset_message_id,
-    split_records,
-};
-use crate::protocol::names;
-use crate::store::{
-    KeyKind, KeyQuery, KeySearch, PendingMessage, QueueLag, ReadLimits, ReadOutcome, StoreError,
-};
+use crate::handlers::Node;
 
 const LIMITS: ReadLimits = ReadLimits {
     messages_max: 20,

@@ -11,6 +11,8 @@ use std::time::UNIX_EPOCH;
 
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, header};
+use quorumlog_api::{Caller, Reason, reasons};
+use quorumlog_config::WebConfig;
 use quorumlog_raft::env::PeerStream;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -24,13 +26,11 @@ use super::scrape::Scraper;
 use super::slots::Slot;
 use super::trend::LagTrend;
 use super::{details, lookup, tables, tracking};
-use crate::api::{Caller, Reason, reasons};
-use crate::broker::Node;
-use crate::broker::status::health::{GroupReport, State};
-use crate::broker::status::report;
-use crate::broker::status::witness::Witness;
 use crate::cluster::stats::metrics::Metrics;
-use crate::config::WebConfig;
+use crate::handlers::Node;
+use crate::handlers::status::health::{GroupReport, State};
+use crate::handlers::status::report;
+use crate::handlers::status::witness::Witness;
 use crate::server::witness::{NO_CLIENTS, NO_USERS};
 use crate::tls::{Accepted, Acceptor, Transport};
 
@@ -252,7 +252,7 @@ impl Site {
         let of_witness = self.witness.get().map(|witness| &witness.loaded);
         let loaded = self.node.get().map(|node| &node.loaded).or(of_witness);
         loaded
-            .zip(crate::config::node_id(name))
+            .zip(quorumlog_config::node_id(name))
             .is_some_and(|(loaded, id)| {
                 let config = loaded.borrow();
                 config.is_dledger_voter() && !config.group.peers.contains_key(&id)
@@ -480,8 +480,9 @@ fn drill(dir: &Path, known: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_config::Config;
+
     use super::*;
-    use crate::config::Config;
 
     #[test]
     fn an_unknown_host_name_gets_only_the_monitoring_paths_of_a_public_port() {

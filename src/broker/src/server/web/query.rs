@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use hyper::{Request, StatusCode};
+use quorumlog_api::{Reason, reasons};
+use quorumlog_store::StoreError;
 use serde_json::{Value, json};
-
-use crate::api::{Reason, reasons};
-use crate::store::StoreError;
 
 /// The number of rows in one page of a table.
 pub(super) const PAGE_ROWS: usize = 50;

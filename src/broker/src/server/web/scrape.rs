@@ -8,24 +8,25 @@ use std::sync::Arc;
 use std::time::Instant;
 use std::time::UNIX_EPOCH;
 
+use quorumlog_api::limits::Resource;
+use quorumlog_config::{Config, WebConfig};
+use quorumlog_protocol::codes::{request, response};
+use quorumlog_protocol::grpc;
+use quorumlog_protocol::names;
+use quorumlog_store::state::counts::{Kind, SIZE_BOUNDS, Stored};
+use quorumlog_store::{SearchHint, TransactionScope};
+
 use super::bounded::Bounded;
 use super::series::{Labels, Series};
 use super::tables::{self, Lag};
-use crate::broker::Node;
-use crate::broker::context::attributes::is_priority;
-use crate::broker::context::topic_settings::is_ordered;
-use crate::broker::status::health::{GroupReport, NodeReport, Probe};
-use crate::broker::status::settings::Comparison;
-use crate::broker::status::warnings;
 use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
-use crate::config::{Config, WebConfig};
-use crate::limits::Resource;
-use crate::protocol::codes::{request, response};
-use crate::protocol::grpc;
-use crate::protocol::names;
+use crate::handlers::Node;
+use crate::handlers::context::attributes::is_priority;
+use crate::handlers::context::topic_settings::is_ordered;
+use crate::handlers::status::health::{GroupReport, NodeReport, Probe};
+use crate::handlers::status::settings::Comparison;
+use crate::handlers::status::warnings;
 use crate::server::audit;
-use crate::store::state::counts::{Kind, SIZE_BOUNDS, Stored};
-use crate::store::{SearchHint, TransactionScope};
 use crate::tls::Acceptor;
 
 const STORAGE: Labels<'_> = &[("storage_medium", "disk"), ("storage_type", "local")];

@@ -9,9 +9,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_api::Owner;
 use tokio::sync::Notify;
-
-use crate::api::Owner;
 
 const STRANGERS_MAX: usize = 256;
 const ADMITTED_MAX: usize = 64;

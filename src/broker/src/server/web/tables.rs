@@ -6,13 +6,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorumlog_protocol::names;
+use quorumlog_store::{QueueLag, SearchHint};
 use serde_json::{Value, json};
 
 use super::query::{Query, QueryError};
 use super::trend::LagTrend;
-use crate::broker::Node;
-use crate::protocol::names;
-use crate::store::{QueueLag, SearchHint};
+use crate::handlers::Node;
 
 /// The lag of one consumer group on one topic.
 pub(super) struct Lag {

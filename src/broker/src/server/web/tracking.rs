@@ -11,21 +11,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorumlog_protocol::access::Actions;
+use quorumlog_protocol::filter::{Filter, lists_tag};
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names;
+use quorumlog_store::{
+    KeyKind, KeyQuery, KeySearch, MessageProgress, PendingMessage, ReadLimits, StoreError,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::login::Rights;
 use super::query::{Query, QueryError};
 use super::{lookup, tables};
-use crate::access::Actions;
-use crate::broker::Node;
 use crate::cluster::endpoint::needs;
-use crate::protocol::filter::{Filter, lists_tag};
-use crate::protocol::message::Record;
-use crate::protocol::names;
-use crate::store::{
-    KeyKind, KeyQuery, KeySearch, MessageProgress, PendingMessage, ReadLimits, StoreError,
-};
+use crate::handlers::Node;
 
 /// The limits on the copies of one message, for all groups of a page together.
 const COPY_LIMITS: ReadLimits = ReadLimits {
@@ -258,9 +258,10 @@ impl Copies {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_store::MessageProgress::{InFlight, NoOffset, Passed, Waiting};
+
     use super::Status::{DeadLetter, DeadLetterRemoved, PassedAfterRetry, Retrying};
     use super::*;
-    use crate::store::MessageProgress::{InFlight, NoOffset, Passed, Waiting};
 
     const PASSED: Evidence<'static> = Evidence {
         progress: Passed,

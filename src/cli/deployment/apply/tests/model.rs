@@ -3,6 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumlog_broker::client::ClientError;
+use quorumlog_broker::handlers::placement::rules::may_stop;
+use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
+use quorumlog_config::Config;
+use quorumlog_config::live::Values;
 use quorumlog_raft::{NodeName, Role};
 use serde_json::json;
 
@@ -12,11 +17,6 @@ use crate::deployment::apply::machines::{
 };
 use crate::deployment::description::host_of;
 use crate::deployment::files::{ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles};
-use quorumlog::broker::placement::rules::may_stop;
-use quorumlog::broker::status::health::{GroupReport, Member, NodeReport};
-use quorumlog::client::ClientError;
-use quorumlog::config::Config;
-use quorumlog::config::live::Values;
 
 /// A node with this text in its file exits at its start.
 pub const FATAL: &str = "fatal-value";

@@ -1,7 +1,7 @@
 //! Tables of the decisions about accounts.
 
-use crate::access::Secret;
-use crate::access::wire::EntryInfo;
+use quorumlog_protocol::access::Secret;
+use quorumlog_protocol::access::wire::EntryInfo;
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::HandoverError::{BothOpen, MissingReplica};
 use super::HandoverStep::{AwaitConsumers, AwaitRoutes, Close, Done, Mark, Open};
 use super::*;
-use crate::migration::evidence::Reader;
+use crate::evidence::Reader;
 
 /// Returns a topic that both groups reject and that has drained, with the named deviations.
 fn state(deviations: &str) -> Handover {

@@ -8,11 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::migration::evidence::{Consumption, Reader};
-use crate::migration::handover::{
-    Handover, HandoverStep, Pause, QuietPeriod, Reading, ReplicaFence,
-};
-use crate::migration::pin::{Listing, QueueList};
+use crate::evidence::{Consumption, Reader};
+use crate::handover::{Handover, HandoverStep, Pause, QuietPeriod, Reading, ReplicaFence};
+use crate::pin::{Listing, QueueList};
 
 const SEEDS: u64 = 200;
 /// The indexes of the broker groups.

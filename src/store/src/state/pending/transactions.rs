@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
+use quorumlog_protocol::message::{Record, property};
 use quorumlog_raft::Position;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use self::checks::CheckQueue;
-use crate::protocol::message::{Record, property};
 
 /// Upper limit for a message's `CHECK_IMMUNITY_TIME_IN_SECONDS`: 72 hours.
 const IMMUNITY_MAX_S: u32 = 72 * 3_600;

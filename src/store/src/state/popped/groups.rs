@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_protocol::names::{group_of, is_retry_topic, pop_retry_topic};
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::names::{group_of, is_retry_topic, pop_retry_topic};
 
 /// The way in which a group last consumed a topic. It decides where retries go. The configured
 /// request mode cannot decide that, because RocketMQ's proxy pops in any mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Consumption {
+pub enum Consumption {
+    /// The group has popped the topic, or has not consumed it yet.
     #[default]
     Pop,
     /// The group has pulled the topic, but not its ordinary retry topic. The puller may be a tool,
@@ -19,7 +19,7 @@ pub(crate) enum Consumption {
     PullWithRetries,
 }
 
-quorumlog_raft::tagged!(Consumption { 0 => Pop, 1 => Pull, 2 => PullWithRetries });
+quorumlog_tagged::tagged!(Consumption { 0 => Pop, 1 => Pull, 2 => PullWithRetries });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::store::format::codec;
-use crate::store::format::pop::{Expected, Receipt, Requeue};
+use crate::format::codec;
+use crate::format::pop::{Expected, Receipt, Requeue};
 
 const DELIVERIES_MAX: usize = 4096;
 

@@ -2,8 +2,8 @@ use std::ops::Range;
 
 use super::Available::{Again, From, NotBefore};
 use super::*;
-use crate::store::format::codec;
-use crate::store::format::pop::PopQueue;
+use crate::format::codec;
+use crate::format::pop::PopQueue;
 
 /// Group wall time minus log time.
 const WALL: i64 = 1_800_000_000_000;

@@ -6,11 +6,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorumlog_protocol::names::dlq_owner;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::names::dlq_owner;
 
 /// The queue offsets of the waiting dead letters, by consumer group. No set is empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -87,7 +86,7 @@ impl DeadLetters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::format::codec;
+    use crate::format::codec;
 
     /// If an update of `roaring` compressed runs, releases would have different state digests.
     #[test]

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::store::index::queue_item::QueueKey;
+use crate::index::queue_item::QueueKey;
 
 /// The unread messages that one group has lost in one topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::store::format::command::{CommandOutcome, PlacementChange};
-use crate::store::format::rejection::Rejection;
+use crate::format::command::{CommandOutcome, PlacementChange};
+use crate::format::rejection::Rejection;
 
 const BACK_OFF_MIN_MS: i64 = 30_000;
 const BACK_OFF_MAX_MS: i64 = 4 * 60_000;
@@ -29,13 +29,13 @@ struct Transfer {
 
 impl PlacementState {
     /// Returns whether it is too early for another automatic transfer to `node`.
-    pub(crate) fn backs_off(&self, node: u64, now_ms: i64) -> bool {
+    pub fn backs_off(&self, node: u64, now_ms: i64) -> bool {
         let last = self.transfers.get(&node);
         last.is_some_and(|last| now_ms.saturating_sub(last.at_ms) < last.back_off_ms)
     }
 
     /// Returns whether an earlier transfer to `node` counts towards its back-off.
-    pub(crate) fn has_transfer(&self, node: u64) -> bool {
+    pub fn has_transfer(&self, node: u64) -> bool {
         self.transfers.contains_key(&node)
     }
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::Files;
 
-use crate::protocol::names::TIMER_TOPIC;
-use crate::store::format::entry::Deduplication;
-use crate::store::tests::world::{Message, Node, stored, topic};
-use crate::store::*;
+use crate::format::entry::Deduplication;
+use crate::tests::world::{Message, Node, stored, topic};
+use crate::*;
 
 const SENDS: usize = 300;
 

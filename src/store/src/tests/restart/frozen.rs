@@ -6,20 +6,20 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use quorumlog_protocol::access::{
+    Actions, Change, Entry, Kind, Pattern, Policies, PolicyType, Secret, UserFields,
+};
+use quorumlog_protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use quorumlog_protocol::pop::{Mode, RequestMode};
 use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::recorded::Samples;
 
-use crate::access::{
-    Actions, Change, Entry, Kind, Pattern, Policies, PolicyType, Secret, UserFields,
-};
-use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::protocol::pop::{Mode, RequestMode};
-use crate::store::format::codec;
-use crate::store::format::command::QueueId;
-use crate::store::format::pop::{Expected, Pop, PopQueue, PopSelection, Receipt, Requeue};
-use crate::store::state::Metadata;
-use crate::store::tests::world::{Message, Node, topic};
-use crate::store::*;
+use crate::format::codec;
+use crate::format::command::QueueId;
+use crate::format::pop::{Expected, Pop, PopQueue, PopSelection, Receipt, Requeue};
+use crate::state::Metadata;
+use crate::tests::world::{Message, Node, topic};
+use crate::*;
 
 const COMMAND_TAGS: Range<u8> = 0..40;
 const WALL_MS: i64 = 1_800_000_000_000;

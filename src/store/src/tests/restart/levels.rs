@@ -6,10 +6,10 @@ use std::sync::Arc;
 use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::{Level, StateMachine};
 
-use crate::store::format::rejection::Rejection;
-use crate::store::tests::fake_log::FakeLog;
-use crate::store::tests::world::Node;
-use crate::store::{Command, CommandOutcome, Store, StoreError, TopicConfig, Unsupported};
+use crate::format::rejection::Rejection;
+use crate::tests::fake_log::FakeLog;
+use crate::tests::world::Node;
+use crate::{Command, CommandOutcome, Store, StoreError, TopicConfig, Unsupported};
 
 /// Returns a node that takes a checkpoint after every entry.
 fn node(level_max: Level) -> Node {

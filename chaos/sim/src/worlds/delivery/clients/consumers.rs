@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog::protocol::codes::response;
 use quorumlog_drills::wire::{Frame, Popped, Pull, Record, code, decode_records};
+use quorumlog_protocol::codes::response;
 
 use super::client::{Client, RETRY_DELAY_MS, sleep_ms};
 use crate::worlds::delivery::ledger::id_of;

@@ -1,8 +1,8 @@
 //! An operator who lists dead letters, and resends or purges some of them after a pause.
 
-use quorumlog::protocol::body::dead_letters::{Page, Settled};
-use quorumlog::protocol::codes::request;
 use quorumlog_drills::wire::Frame;
+use quorumlog_protocol::body::dead_letters::{Page, Settled};
+use quorumlog_protocol::codes::request;
 
 use super::client::{Client, sleep_ms};
 use crate::worlds::delivery::plan::Group;

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorumlog::protocol::grpc::test_client::{Connection, headers};
-use quorumlog::protocol::grpc::{self, Code, Content, Resource, Status};
 use quorumlog_drills::wire::Topic;
+use quorumlog_protocol::grpc::test_client::{Connection, headers};
+use quorumlog_protocol::grpc::{self, Code, Content, Resource, Status};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 

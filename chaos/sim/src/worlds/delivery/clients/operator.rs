@@ -1,8 +1,8 @@
 //! The operator. It creates the topics, performs the actions of the plan, watches the lag, and
 //! makes the final checks.
 
-use quorumlog::protocol::codes::request;
 use quorumlog_drills::wire::{Frame, Message, Topic, code};
+use quorumlog_protocol::codes::request;
 use serde_json::json;
 
 use super::client::{Client, RETRY_DELAY_MS, sleep_ms};

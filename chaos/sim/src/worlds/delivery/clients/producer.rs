@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quorumlog::protocol::codes::{request, response};
 use quorumlog_drills::wire::{Frame, Message, SendOutcome, classify, code, decode_records};
+use quorumlog_protocol::codes::{request, response};
 use serde_json::json;
 use tokio::task::spawn_local;
 

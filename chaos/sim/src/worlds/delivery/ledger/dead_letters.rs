@@ -1,7 +1,7 @@
 //! Checks of dead letters between their arrival and their resend, purge or deletion (I-54).
 
-use quorumlog::store::Store;
 use quorumlog_drills::wire::Record;
+use quorumlog_store::Store;
 
 use super::{DeadLetter, Ledger, id_of};
 use crate::worlds::delivery::plan::{Action, Group};

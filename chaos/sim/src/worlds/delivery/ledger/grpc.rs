@@ -1,6 +1,6 @@
 //! Checks of the messages of the gRPC clients (I-32 and I-50).
 
-use quorumlog::store::Store;
+use quorumlog_store::Store;
 
 use super::{Ledger, MessageId, UNWANTED};
 use crate::worlds::delivery::grpc_messages::GROUP;

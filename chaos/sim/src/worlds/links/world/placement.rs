@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorumlog::protocol::codes::request;
 use quorumlog_drills::wire::Frame;
+use quorumlog_protocol::codes::request;
 
 use super::World;
 use crate::check::verdict::{Verdict, require};

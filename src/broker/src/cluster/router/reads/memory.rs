@@ -13,12 +13,12 @@
 
 use std::time::Duration;
 
+use quorumlog_api::limits::ResponseMemory;
+use quorumlog_api::{ClientResponse, Outcome, Refusal, RequestKind};
 use tokio::time::{Instant, timeout};
 
 use super::PendingRead;
-use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
 use crate::cluster::router::state::PollClaim;
-use crate::limits::ResponseMemory;
 
 /// A slow disk at this node delays a forwarded read by at most this time.
 const ESTIMATE_WITHIN: Duration = Duration::from_millis(200);

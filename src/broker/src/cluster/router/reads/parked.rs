@@ -16,17 +16,17 @@
 
 use std::time::Duration;
 
+use quorumlog_api::limits::Permit;
+use quorumlog_api::{ClientRequest, ClientResponse, Outcome};
+use quorumlog_protocol::names::is_system_group;
 use quorumlog_raft::{NodeId, Refusal as LogRefusal};
 use tokio::time::{Instant, sleep_until};
 
 use super::{PendingRead, revoked};
-use crate::api::{ClientRequest, ClientResponse, Outcome};
 use crate::cluster::Cluster;
 use crate::cluster::poll_calls::{Occasion, PollCallPermit};
 use crate::cluster::request::Request;
 use crate::cluster::router::state::{PollClaim, Router};
-use crate::limits::Permit;
-use crate::protocol::names::is_system_group;
 
 /// The interval at which a follower that lags repeats a poll.
 const LAGGING_INTERVAL: Duration = Duration::from_secs(1);

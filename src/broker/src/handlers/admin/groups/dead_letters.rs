@@ -8,27 +8,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
+use quorumlog_protocol::body::{ConsumerData, json};
+use quorumlog_protocol::codes::response;
+use quorumlog_protocol::frame::Reply;
+use quorumlog_protocol::message::{Record, offset_message_id};
+use quorumlog_protocol::names;
+use quorumlog_protocol::permission::PERM_READ;
+use quorumlog_store::Command;
+use quorumlog_store::format::pop::{Expected, Requeue};
 
 use super::resend_rules::{self as rules, Obstacle, Readers};
-use crate::api::{Cause, Refusal};
-use crate::broker::admin::Admin;
-use crate::broker::context::Proposing;
-use crate::broker::context::errors::unreadable;
-use crate::broker::pending::delivery::{PIPELINE, deliver_by};
 use crate::cluster::endpoint::{Endpoint, admin};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};
-use crate::protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
-use crate::protocol::body::{ConsumerData, json};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
-use crate::protocol::message::{Record, offset_message_id};
-use crate::protocol::names;
-use crate::protocol::permission::PERM_READ;
-use crate::store::Command;
-use crate::store::format::pop::{Expected, Requeue};
+use crate::handlers::admin::Admin;
+use crate::handlers::context::Proposing;
+use crate::handlers::context::errors::unreadable;
+use crate::handlers::pending::delivery::{PIPELINE, deliver_by};
 
-pub(in crate::broker::admin) const ENDPOINTS: &[Endpoint<Admin>] = &[
+pub(in crate::handlers::admin) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(LIST_DEAD_LETTERS => read async list, Observer(list_dead_letters), FreshOrLastKnown),
     admin!(RESEND_DEAD_LETTERS => action resend, Admin(resend_dead_letters)),
     admin!(PURGE_DEAD_LETTERS => action purge, Admin(purge_dead_letters)),

@@ -3,11 +3,12 @@
 //! The copy goes to a retry topic, because other groups also read the original topic. Not every
 //! consumer reads a retry topic, so a resend needs evidence that the group does.
 
-use crate::broker::context::system_properties::reserved_value;
-use crate::protocol::body::{ConsumeType, ConsumerData, MessageModel};
-use crate::protocol::message::{Properties, property, push_property};
-use crate::protocol::names;
-use crate::store::state::popped::groups::Consumption;
+use quorumlog_protocol::body::{ConsumeType, ConsumerData, MessageModel};
+use quorumlog_protocol::message::{Properties, property, push_property};
+use quorumlog_protocol::names;
+use quorumlog_store::state::popped::groups::Consumption;
+
+use crate::handlers::context::system_properties::reserved_value;
 
 /// The reason why a dead letter cannot be resent.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -123,9 +124,10 @@ pub(super) fn fresh_properties(old: Properties<'_>, origin: &str) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_protocol::body::Subscription;
+
     use super::Consumption::{Pop, Pull, PullWithRetries};
     use super::*;
-    use crate::protocol::body::Subscription;
 
     #[test]
     fn a_dead_letter_goes_only_to_a_topic_that_the_group_reads() {

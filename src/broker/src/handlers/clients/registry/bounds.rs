@@ -1,8 +1,9 @@
 //! Limits on the memory that heartbeats can occupy in the client registry.
 
-use crate::broker::clients::subscription::EXPRESSION_BYTES_MAX;
-use crate::limits::Exceeded;
-use crate::protocol::body::{Heartbeat, Subscription};
+use quorumlog_api::limits::Exceeded;
+use quorumlog_protocol::body::{Heartbeat, Subscription};
+
+use crate::handlers::clients::subscription::EXPRESSION_BYTES_MAX;
 
 /// The maximum number of producer and consumer groups in one heartbeat.
 pub(crate) const GROUPS_PER_CLIENT_MAX: usize = 1_000;

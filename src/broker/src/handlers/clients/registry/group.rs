@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::Permit;
+use quorumlog_api::{Caller, ClientChannel};
+use quorumlog_protocol::body::{ConsumeType, MessageModel, Subscription};
 use tokio::time::Instant;
 
 use super::bounds::subscription_bytes;
-use crate::api::{Caller, ClientChannel};
-use crate::broker::clients::subscription::SubscriptionData;
-use crate::limits::Permit;
-use crate::protocol::body::{ConsumeType, MessageModel, Subscription};
+use crate::handlers::clients::subscription::SubscriptionData;
 
 /// The number of members of the largest consumer group that is notified of every change
 /// immediately. A larger group is notified at most once per [`NOTIFY_INTERVAL`].

@@ -20,15 +20,15 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::limits::Permit;
+use quorumlog_api::{Caller, MemberCursor, MemberRecord, MembersResponse, Presence, Process};
+use quorumlog_protocol::body::Heartbeat;
 use quorumlog_raft::NodeId;
 use tokio::time::Instant;
 
 use super::group::Channel;
 use super::group::Location::{self, Local, Remote};
 use super::{EXPIRE_AFTER, Registry};
-use crate::api::{Caller, MemberCursor, MemberRecord, MembersResponse, Presence, Process};
-use crate::limits::Permit;
-use crate::protocol::body::Heartbeat;
 
 /// The age of the last heartbeat at which a member without a known connection is removed. Clients
 /// send a heartbeat every 30 s, and one may fail during a failover.

@@ -3,10 +3,11 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_api::limits::{Exceeded, Permit};
+use quorumlog_protocol::body::{ConsumerData, Heartbeat, Subscription};
+
 use super::bounds::{ClientsError, REGISTRATION_BYTES, subscription_bytes, topic_list_bytes};
 use super::group::{Consumers, Location, Member, MemberConnection, remove_connection};
-use crate::limits::{Exceeded, Permit};
-use crate::protocol::body::{ConsumerData, Heartbeat, Subscription};
 
 #[derive(Default)]
 pub(super) struct State {

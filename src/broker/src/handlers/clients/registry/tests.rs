@@ -1,12 +1,12 @@
 //! Tests of group membership: heartbeats, multiple connections, unregistration and expiry.
 
 use proptest::prelude::*;
+use quorumlog_api::limits::{Limits, Resource};
 
 use super::Location::Local;
 use super::bounds::{NAME_BYTES_MAX, TOPICS_PER_GROUP_MAX};
 use super::*;
-use crate::broker::clients::subscription::EXPRESSION_BYTES_MAX;
-use crate::limits::{Limits, Resource};
+use crate::handlers::clients::subscription::EXPRESSION_BYTES_MAX;
 use crate::server::remoting::client::Client;
 
 fn channel(id: u64) -> Channel {

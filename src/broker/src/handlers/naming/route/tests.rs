@@ -1,11 +1,11 @@
 //! Tests of route computation. Routes are compared as text, with one line per broker name.
 
+use quorumlog_config::MembershipConfig;
 use quorumlog_raft::Role;
 
 use super::*;
-use crate::broker::context::topic_settings::settings;
-use crate::broker::naming::registration::front_topics;
-use crate::config::MembershipConfig;
+use crate::handlers::context::topic_settings::settings;
+use crate::handlers::naming::registration::front_topics;
 
 fn config() -> Config {
     let ids = 1..=3u64;
@@ -495,7 +495,7 @@ fn a_route_is_encoded_as_clients_expect() {
     let (view, nodes) = (view(1, Some(2), Some(2)), nodes(false));
     let routing = inputs(&config, &view, &nodes);
     let TopicRoute { brokers } = routing.topic("t", Some(&topic("t", 4)), false).unwrap();
-    let body = crate::protocol::body::topic_route(&brokers);
+    let body = quorumlog_protocol::body::topic_route(&brokers);
     assert_eq!(
         String::from_utf8(body).unwrap(),
         "{\"brokerDatas\":[{\"brokerAddrs\":{\"0\":\"10.0.0.2:30911\",\
@@ -504,7 +504,7 @@ fn a_route_is_encoded_as_clients_expect() {
          \"queueDatas\":[{\"brokerName\":\"b\",\"perm\":4,\"readQueueNums\":4,\"topicSysFlag\":0,\
          \"writeQueueNums\":2}]}"
     );
-    let cluster = crate::protocol::body::cluster_info(&[routing.cluster_entry()]);
+    let cluster = quorumlog_protocol::body::cluster_info(&[routing.cluster_entry()]);
     assert!(!String::from_utf8(cluster).unwrap().contains("front"));
 }
 

@@ -1,8 +1,8 @@
 use bytes::BytesMut;
+use quorumlog_protocol::message::NewRecord;
+use quorumlog_protocol::names::SCHEDULE_TOPIC;
 
 use super::*;
-use crate::protocol::message::NewRecord;
-use crate::protocol::names::SCHEDULE_TOPIC;
 
 #[test]
 fn a_delivery_goes_to_the_real_topic_and_keeps_its_properties() {
@@ -16,7 +16,7 @@ fn a_delivery_goes_to_the_real_topic_and_keeps_its_properties() {
         store_ms: 2,
         body: b"body",
         properties: properties.as_bytes(),
-        ..crate::protocol::message::tests::sample()
+        ..NewRecord::sample()
     }
     .encode(&mut bytes);
     let record = Record::parse(&bytes).unwrap();

@@ -3,7 +3,7 @@
 use quorumlog_raft::Role;
 
 use super::*;
-use crate::broker::status::health::Replica;
+use crate::handlers::status::health::Replica;
 
 /// Builds a group with one word per node. The letters mean: `L` leader, `f` follower, `s` no voter,
 /// `-` unreachable, `m` in maintenance, `d` full disk, `b` behind, `p` replaying, `r` resyncing,

@@ -1,13 +1,14 @@
 //! The size of a pop's response before it is read, for the memory of the node that forwards it.
 
+use quorumlog_api::ClientRequest;
+use quorumlog_protocol::filter::Filter;
+use quorumlog_store::ReadLimits;
+use quorumlog_store::format::pop::PopQueue;
+use quorumlog_store::state::popped::Available;
+
 use super::{Plan, filter_of, source_of};
-use crate::api::ClientRequest;
-use crate::broker::pop::{Pops, rules};
 use crate::cluster::request::Request;
-use crate::protocol::filter::Filter;
-use crate::store::ReadLimits;
-use crate::store::format::pop::PopQueue;
-use crate::store::state::popped::Available;
+use crate::handlers::pop::{Pops, rules};
 
 /// The most queues with messages that an estimate examines.
 const QUEUES_MAX: usize = 8;

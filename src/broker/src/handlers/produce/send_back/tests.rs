@@ -1,7 +1,7 @@
 use bytes::BytesMut;
+use quorumlog_protocol::message::NewRecord;
 
 use super::*;
-use crate::protocol::message::NewRecord;
 
 #[test]
 fn a_send_back_must_name_the_message_at_its_position() {
@@ -64,7 +64,7 @@ fn record(topic: &str, properties: &str) -> BytesMut {
         store_ms: 2,
         body: b"body",
         properties: properties.as_bytes(),
-        ..crate::protocol::message::tests::sample()
+        ..NewRecord::sample()
     }
     .encode(&mut out);
     out

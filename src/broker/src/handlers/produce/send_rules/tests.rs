@@ -1,7 +1,8 @@
 use std::time::Duration;
 
+use quorumlog_protocol::message::BODY_BYTES_MAX;
+
 use super::*;
-use crate::protocol::message::BODY_BYTES_MAX;
 use crate::server::remoting::response_code;
 
 fn send(topic: &str) -> SendRequest {
@@ -301,7 +302,7 @@ fn a_batch_of_very_many_small_messages_is_too_large_for_the_log() {
         store_ms: 0,
         body: b"x",
         properties: b"",
-        ..crate::protocol::message::tests::sample()
+        ..NewRecord::sample()
     };
     let fit = WRITE_BYTES_MAX / (record.encoded_len() + RECORD_PREFIX_BYTES);
     let records = vec![record; fit + 1];
@@ -362,7 +363,7 @@ fn a_dead_letter_loses_its_delay_level() {
 
 #[test]
 fn only_ordinary_sends_are_deduplicated() {
-    let mut config = crate::config::Config::parse("brokerDeduplication=true", "test").unwrap();
+    let mut config = quorumlog_config::Config::parse("brokerDeduplication=true", "test").unwrap();
     let at = |topic, level: Option<u32>| Destination {
         topic,
         queue: 0,

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_api::Language;
+use quorumlog_protocol::body::MessageQueue;
+use quorumlog_protocol::body::offsets::{read_member, read_rows};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use serde::de::IgnoredAny;
 use serde_json::Value;
-
-use crate::api::Language;
-use crate::protocol::body::MessageQueue;
-use crate::protocol::body::offsets::{read_member, read_rows};
 
 /// The size of the largest report that is parsed, in bytes. It has about 700 queues.
 const REPORT_BYTES_MAX: usize = 256 * 1024;

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use quorumlog_raft::Role;
 
 use super::*;
-use crate::broker::status::health::{Replica, Tail};
+use crate::handlers::status::health::{Replica, Tail};
 
 /// Builds a group with one letter per node: `L` leader, `R` leader that rejects sends, `O` old
 /// leader, `M` master without enough slaves, `f` follower, `b` behind, `d` full disk, `s`

@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
+use quorumlog_api::limits::{DecompressionPool, MeasuredBatch, Reservation};
+use quorumlog_protocol::grpc::{Code, Message, Status};
+use quorumlog_protocol::message::{BODY_BYTES_MAX, DecompressError};
 use quorumlog_raft::tasks::detach;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::Call;
-use crate::limits::{DecompressionPool, MeasuredBatch, Reservation};
-use crate::protocol::grpc::{Code, Message, Status};
-use crate::protocol::message::{BODY_BYTES_MAX, DecompressError};
 use crate::server::grpc::framing::{Charge, Use};
 use crate::server::grpc::message::{is_compressed, set_plain_body, too_large};
 use crate::server::grpc::status::require;

@@ -13,10 +13,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_api::{ClientRequest, QueueAck, RenewRequest};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep_until};
 
-use crate::api::{ClientRequest, QueueAck, RenewRequest};
 use crate::server::grpc::call::Call;
 use crate::server::grpc::connection::WatchedStream;
 use crate::server::grpc::framing::Use;

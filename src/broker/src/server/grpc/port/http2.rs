@@ -21,12 +21,12 @@ use futures_util::future::poll_immediate;
 use h2::server::Builder;
 use h2::{Ping, PingPong};
 use parking_lot::Mutex;
+use quorumlog_api::limits::{Pacer, SendOrigin};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::stream;
-use crate::limits::{Pacer, SendOrigin};
 use crate::server::grpc::authority::AuthorityFilter;
 use crate::server::grpc::connection::Connection;
 use crate::server::grpc::framing::{Memory, STREAM_WINDOW_BYTES};

@@ -5,10 +5,9 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use prost::Message as _;
+use quorumlog_protocol::grpc::ReceiveMessageRequest;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::protocol::grpc::ReceiveMessageRequest;
 
 /// The latest poll of each assignment, for as long as that poll is in use.
 #[derive(Default)]

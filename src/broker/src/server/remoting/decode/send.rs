@@ -2,10 +2,9 @@
 //! and `SendMessageRequestHeaderV2` (one-letter names) are accepted under every request code.
 
 use bytes::Bytes;
-
-use crate::api::SendRequest;
-use crate::protocol::codes::request::SEND_BATCH_MESSAGE;
-use crate::protocol::header::{Ext, FieldError, FieldValue, Header};
+use quorumlog_api::SendRequest;
+use quorumlog_protocol::codes::request::SEND_BATCH_MESSAGE;
+use quorumlog_protocol::header::{Ext, FieldError, FieldValue, Header};
 
 /// The clients' own default for `defaultTopicQueueNums`.
 const DEFAULT_TOPIC_QUEUES: i32 = 4;

@@ -1,9 +1,9 @@
 //! Decoding of the fields that each client library sends.
 
 use bytes::Bytes;
+use quorumlog_protocol::header::{Header, SentExt};
 
 use super::*;
-use crate::protocol::header::{Header, SentExt};
 
 fn ext(fields: &[(&str, &str)]) -> Ext {
     let mut ext = SentExt::new();

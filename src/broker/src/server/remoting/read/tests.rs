@@ -1,8 +1,8 @@
 use futures_util::poll;
+use quorumlog_api::limits::{Limits, Resource};
 use tokio::io::{AsyncWriteExt, duplex};
 
 use super::*;
-use crate::limits::{Limits, Resource};
 use crate::server::gateway::Gateway;
 use crate::server::handshake::identified;
 

@@ -1,4 +1,4 @@
-// The reasons of src/api/reasons.rs in Simplified Chinese, one line for each code.
+// The reasons of src/api/src/reasons.rs in Simplified Chinese, one line for each code.
 
 export default {
   other: "{detail}",

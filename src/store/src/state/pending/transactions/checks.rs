@@ -75,7 +75,8 @@ impl CheckQueue {
             .max(WAIT_PER_CHECK_MS * self.by_id.len() as i64)
     }
 
-    pub(crate) fn contains(&self, id: i64) -> bool {
+    /// Returns whether a check of the transaction `id` is in the queue.
+    pub fn contains(&self, id: i64) -> bool {
         self.by_id.contains_key(&id)
     }
 

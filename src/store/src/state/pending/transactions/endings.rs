@@ -1,9 +1,8 @@
 //! The outcomes of the transactions that ended last. They answer a repeated or late request.
 
+use quorumlog_protocol::names::{DELETED_BEFORE_DELIVERY, TRANSACTION_GIVEN_UP_TOPIC};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::names::{DELETED_BEFORE_DELIVERY, TRANSACTION_GIVEN_UP_TOPIC};
 
 /// The least number of outcomes that are kept. Each takes between one bit and two bytes.
 const GENERATION: u32 = 250_000;
@@ -68,7 +67,7 @@ impl Endings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::format::codec;
+    use crate::format::codec;
 
     #[test]
     fn the_latest_outcomes_are_kept_in_bounded_space() {

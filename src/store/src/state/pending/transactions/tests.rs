@@ -1,7 +1,7 @@
 use std::cell::Cell;
 
 use super::*;
-use crate::store::format::codec;
+use crate::format::codec;
 
 /// Returns `count` transactions in two groups and three topics. Transaction `n` starts at time `n`.
 fn open(count: i64) -> OpenTransactions {

@@ -1,11 +1,11 @@
 //! Tests of three copies of the member records, which exchange changes by explicit steps.
 
+use quorumlog_api::Listener;
+use quorumlog_api::limits::Limits;
+use quorumlog_protocol::body::ConsumerData;
 use tokio::time::advance;
 
 use super::*;
-use crate::api::Listener;
-use crate::limits::Limits;
-use crate::protocol::body::ConsumerData;
 use crate::server::remoting::client::Client;
 
 struct Nodes(Vec<SharedMembers>);
