@@ -262,7 +262,7 @@ impl Migration<'_> {
         match &ordered {
             Some(ordered) => Box::pin(self.undo_in_order(ordered, &reopened, &standstill)).await?,
             None => {
-                Box::pin(self.spread_back(&reopened, &reopened)).await?;
+                Box::pin(self.spread_back(&reopened)).await?;
                 self.reopen(&reopened, &standstill).await?;
             }
         }
@@ -276,7 +276,7 @@ impl Migration<'_> {
         standstill: &Standstill<'_>,
     ) -> Result<(), MoveError> {
         if ordered.paused_topics().await?.is_empty() {
-            Box::pin(self.spread_back(topics, topics)).await?;
+            Box::pin(self.spread_back(topics)).await?;
             standstill.check().await?;
         }
         if !ordered.has_begun().await? {
@@ -286,7 +286,7 @@ impl Migration<'_> {
         ordered.run_until(HandoverStep::Done).await?;
         // A pause can last for hours, in which groups start. A wait would only prolong it: the
         // consumers had the old queues when it began, in either direction.
-        Box::pin(self.spread_back(topics, &[]))
+        Box::pin(self.copy_back(topics))
             .await
             .map_err(MoveError::in_pause)?;
         self.reopen(topics, standstill)
@@ -294,9 +294,25 @@ impl Migration<'_> {
             .map_err(MoveError::in_pause)
     }
 
-    /// Gives the old group the consumer groups that have started since the move, and waits for the
-    /// consumers of `awaited`. The undo must also work while another group is down.
-    async fn spread_back(&self, topics: &[String], awaited: &[String]) -> Result<(), MoveError> {
+    /// Gives the old group the consumer groups that have started since the move.
+    async fn copy_back(&self, topics: &[String]) -> Result<(), MoveError> {
+        let mut spread = self.spread_to_old_group(topics).await?;
+        spread.copy(Ask::Broadcasters).await.map(drop)
+    }
+
+    /// Like [`Self::copy_back`], and waits until the consumers of `topics` have found the old group.
+    async fn spread_back(&self, topics: &[String]) -> Result<(), MoveError> {
+        if topics.is_empty() {
+            // Otherwise a consumer group whose topics are unknown would delay the undo.
+            return self.copy_back(topics).await;
+        }
+        let mut spread = self.spread_to_old_group(topics).await?;
+        let waiting = spread.wait_for_consumers(topics, Duration::ZERO);
+        waiting.await.map(drop)
+    }
+
+    /// Skips the groups that do not respond, because the undo must also work while one is down.
+    async fn spread_to_old_group(&self, topics: &[String]) -> Result<Spread<'_>, MoveError> {
         let context = self.context;
         let mut sources = Vec::new();
         for name in hosts(context.routes(topics).await?.values()) {
@@ -310,13 +326,7 @@ impl Migration<'_> {
         }
         let mut spread = Spread::new(context, &sources, &self.from);
         spread.only = Some(topics.iter().cloned().collect());
-        if awaited.is_empty() {
-            return spread.copy(Ask::Broadcasters).await.map(drop);
-        }
-        spread
-            .wait_for_consumers(awaited, Duration::ZERO)
-            .await
-            .map(drop)
+        Ok(spread)
     }
 
     async fn reopen(
