@@ -18,7 +18,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod client;
-pub mod cluster;
+mod cluster;
 pub mod handlers;
 pub mod import;
 pub mod node;

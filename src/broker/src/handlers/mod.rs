@@ -8,7 +8,7 @@
 
 mod admin;
 mod clients;
-pub mod context;
+pub(crate) mod context;
 pub(crate) mod naming;
 mod node;
 mod pending;

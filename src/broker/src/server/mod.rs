@@ -6,7 +6,7 @@
 //! memory, or would use a reserved file descriptor.
 
 mod audit;
-pub mod gateway;
+pub(crate) mod gateway;
 pub mod grpc;
 mod handshake;
 pub mod listener;
