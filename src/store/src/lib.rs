@@ -139,7 +139,7 @@ impl Store {
 
     /// Fault injection: applies a command on this node only, without the log.
     #[cfg(feature = "sabotage")]
-    pub(crate) fn apply_locally(&self, command: Command) {
+    pub fn apply_locally(&self, command: Command) {
         let mut state = self.shared.write();
         state.command(command);
     }
