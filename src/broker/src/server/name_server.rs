@@ -1,7 +1,7 @@
 //! The listener of `quorumlog namesrv`, a name server that runs without a broker.
 //!
-//! The request table and the handlers are in `broker::naming`. There is no log and no leader here,
-//! so every request is answered immediately instead of going through the router.
+//! The request table and the handlers are in `handlers::naming`. There is no log and no leader
+//! here, so every request is answered immediately instead of going through the router.
 
 use std::sync::Arc;
 
