@@ -1,5 +1,5 @@
-//! Scenarios with misbehaving clients (R1 to R10), which exhaust resources, send malformed data or
-//! connect all at the same time. Well-behaved clients must remain unaffected.
+//! Scenarios with misbehaving clients (R), which exhaust resources, send malformed data or connect
+//! all at the same time. Well-behaved clients must remain unaffected.
 
 pub mod admin;
 pub mod descriptors;
@@ -7,11 +7,9 @@ pub mod fragments;
 pub mod idle;
 mod neighbour;
 pub mod nonsense;
-pub mod offsets;
 pub mod order;
 pub mod pipelined;
 pub mod reconnect;
-pub mod retries;
 pub mod sizes;
 
 use bytes::BytesMut;

@@ -1,5 +1,5 @@
-//! Scenarios for each message type and consumer type (K1 to K7), with the leader killed at each
-//! protocol step.
+//! Scenarios for timer messages (K3) and orderly POP (K6), with the leader killed at each protocol
+//! step. They check the order of the deliveries, which the simulated world `delivery` does not.
 
 pub mod consumers;
 mod steps;

@@ -24,7 +24,7 @@ pub struct Answered {
 #[derive(Debug, Default)]
 pub struct Counts {
     pub lost: usize,
-    /// Messages delivered too early, or delivered despite a recall or rollback.
+    /// Messages delivered too early, or delivered despite a recall.
     pub early: usize,
     pub repeated: usize,
     pub out_of_order: usize,

@@ -1,4 +1,4 @@
-//! Pending messages: transactional, delayed, timer and retry messages.
+//! Timer messages and their recall.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,8 @@ use quorumlog_drills::wire::Record;
 use tokio::sync::watch;
 
 use super::steps::{
-    Answered, CLOCK_ERROR, Counts, GROUP, MESSAGES, TOPIC, all_with_kill, follower, kill_leader,
-    number_of, sends, start, with_kill,
+    Answered, CLOCK_ERROR, Counts, GROUP, MESSAGES, TOPIC, all_with_kill, kill_leader, number_of,
+    sends, start,
 };
 use crate::scenario::prelude::*;
 
@@ -123,19 +123,6 @@ fn after_delay(sent: &[Answered]) -> Expected {
         .collect()
 }
 
-fn with_one_level(run: &Run) -> Setup {
-    run.setup()
-        .with("messageDelayLevel", &format!("{}s", DELAY.as_secs()))
-}
-
-pub async fn delays(run: &mut Run) -> Result {
-    start(run, with_one_level(run)).await?;
-    let mut reader = Reader::start(run, TOPIC);
-    let sent = all_with_kill(run, sends(|message| message.with_property("DELAY", "1"))).await?;
-    reader.kill_before_and_while_due(run).await?;
-    reader.judge(run, &after_delay(&sent), &sent).await
-}
-
 pub async fn timers(run: &mut Run) -> Result {
     start(run, run.setup().with("recallMessageEnable", "true")).await?;
     let mut reader = Reader::start(run, TOPIC);
@@ -154,103 +141,4 @@ pub async fn timers(run: &mut Run) -> Result {
         .for_each(|recalled| *recalled = None);
     reader.kill_before_and_while_due(run).await?;
     reader.judge(run, &expected, &sent).await
-}
-
-pub async fn retries(run: &mut Run) -> Result {
-    start(run, with_one_level(run)).await?;
-    let mut first = Reader::start(run, TOPIC);
-    all_with_kill(run, sends(|message| message)).await?;
-    first.wait_for(run, MESSAGES).await;
-    let mut second = Reader::start(run, &format!("%RETRY%{GROUP}"));
-    let sent_back = all_with_kill(run, send_back(&first)?).await?;
-    second.kill_before_and_while_due(run).await?;
-    second.wait_for(run, MESSAGES).await;
-    let dead_letters = Reader::start(run, &format!("%DLQ%{GROUP}"));
-    let given_up = all_with_kill(run, send_back(&second)?).await?;
-    second
-        .judge(run, &after_delay(&sent_back), &sent_back)
-        .await?;
-    let at_once = given_up.iter().map(|sent| Some((sent.begun, 0))).collect();
-    dead_letters.judge(run, &at_once, &given_up).await
-}
-
-/// Builds a send-back request for each received message. The second send-back makes a message a
-/// dead letter.
-fn send_back(reader: &Reader) -> Result<Vec<Frame>> {
-    let mut requests = BTreeMap::new();
-    for (_, record) in reader.got.borrow().iter() {
-        let request = Frame::request(code::SEND_BACK)
-            .with("group", GROUP)
-            .with("offset", record.position);
-        requests.insert(
-            number_of(record)?,
-            request.with("delayLevel", 1).with("maxReconsumeTimes", 1),
-        );
-    }
-    match requests.len() {
-        MESSAGES => Ok(requests.into_values().collect()),
-        came => Err(violated(format!(
-            "only {came} of {MESSAGES} messages arrived"
-        ))),
-    }
-}
-
-/// Commits even message numbers and rolls back odd numbers. The producer ends the first half of the
-/// transactions directly, and the rest when the broker checks them.
-pub async fn transactions(run: &mut Run) -> Result {
-    let setup = run
-        .setup()
-        .with("transactionTimeOut", "500")
-        .with("transactionCheckInterval", "500");
-    start(run, setup).await?;
-    let reader = Reader::start(run, TOPIC);
-    let sent = all_with_kill(run, sends(|message| message.half(GROUP))).await?;
-    let end = |(number, of): (usize, &Frame)| of.end_transaction(GROUP, number.is_multiple_of(2));
-    let own = sent[..MESSAGES / 2]
-        .iter()
-        .map(|sent| &sent.reply)
-        .enumerate();
-    let mut ended = with_kill(run, own.map(end).collect()).await?;
-    // The producer ignores the first checks, so the next leader must check again.
-    checks(run).await?;
-    kill_leader(run).await?;
-    let asked = checks(run).await?;
-    ended.extend(
-        with_kill(
-            run,
-            asked
-                .iter()
-                .map(|(number, check)| end((*number, check)))
-                .collect(),
-        )
-        .await?,
-    );
-    let expected = ended
-        .iter()
-        .enumerate()
-        .map(|(number, end)| number.is_multiple_of(2).then_some((end.begun, 0)));
-    reader.judge(run, &expected.collect(), &sent).await
-}
-
-/// Connects as a producer, and collects the check requests for the second half of the messages.
-async fn checks(run: &mut Run) -> Result<BTreeMap<usize, Frame>> {
-    let producer = follower(run).await?;
-    producer
-        .heartbeat("producer", &[GROUP], &[])
-        .await
-        .map_err(violated)?;
-    let mut checks = BTreeMap::new();
-    while checks.len() < MESSAGES / 2 {
-        let Some(check) = producer.server_request(PROGRESS_TIMEOUT).await else {
-            return Err(violated(format!(
-                "only {} open transactions were checked",
-                checks.len()
-            )));
-        };
-        let number = check.number("msgId").unwrap_or(0) as usize;
-        if number >= MESSAGES / 2 {
-            checks.insert(number, check);
-        }
-    }
-    Ok(checks)
 }

@@ -6,7 +6,6 @@ use quorumlog_drills::cluster::tool;
 use quorumlog_drills::history::{Call, Event, What};
 
 use crate::doctor::older_program;
-use crate::scenario::operator::hand_over;
 use crate::scenario::prelude::*;
 
 /// The number of attempts of a send in RocketMQ's clients.
@@ -50,6 +49,20 @@ pub async fn rolling_upgrade(run: &mut Run) -> Result {
     Ok(())
 }
 
+/// Asks the leader to transfer leadership to node `to`, and lets the workload run for 2 s. Returns
+/// whether the leader reported success.
+async fn hand_over(run: &mut Run, to: usize) -> Result<bool> {
+    /// The request code of `mqadmin electMaster`.
+    const ELECT_MASTER: i32 = 1002;
+    let leader = run.cluster.connect_leader().await?;
+    let _fault = run.fault("hand-over", format!("n{to}"));
+    let request = Frame::request(ELECT_MASTER).with("brokerId", to + 1);
+    let is_done = leader.call(request).await.is_ok();
+    sleep(secs(2)).await;
+    run.wait_acknowledged(20).await?;
+    Ok(is_done)
+}
+
 /// Restarts each node with the cluster's binary. In every mix, both versions become the leader.
 async fn roll(run: &mut Run) -> Result {
     let faults = [Fault::Stop(0), Fault::Kill(vec![1]), Fault::Stop(2)];
@@ -59,7 +72,7 @@ async fn roll(run: &mut Run) -> Result {
         run.end(fault).await?;
         run.catches_up(at, PROGRESS_TIMEOUT).await?;
         for to in [at, (at + 1) % 3] {
-            let leads = hand_over(run, to, "hand-over", &mut Vec::new()).await?;
+            let leads = hand_over(run, to).await?;
             run.require_in_time(leads, || format!("n{to} did not take over"));
             // At level 2, this request would become a command that the older binary lacks.
             run.cluster.create_topic("plain", 1).await?;
