@@ -61,18 +61,15 @@ pub use self::format::pending::{PendingMessage, TimerKind};
 pub use self::format::unit::trim_position;
 pub use self::format::write_id::{Deadline, ForwardedId, Numbered, OPEN_NUMBERS_MAX, WriteId};
 pub use self::index::key_item::KeyKind;
-pub use self::persist::files::read_file;
-pub use self::persist::files::replace_file;
+pub use self::persist::files::{read_file, replace_file};
 pub use self::read::Request as ReadRequest;
 pub use self::read::ages::SearchHint;
-pub use self::read::handle::{Attempt, Need, Wait};
-pub use self::read::handle::{ReadLimits, ReadOutcome, Store};
+pub use self::read::handle::{Attempt, Need, ReadLimits, ReadOutcome, Store, Wait};
 pub use self::read::key_lookup::{KeyQuery, KeySearch};
 pub use self::read::pending::DueTimer;
 pub use self::read::pops::DueRetries;
 pub use self::read::progress::MessageProgress;
-pub use self::read::rebuild::QueueEnd;
-pub use self::read::rebuild::queue_ends;
+pub use self::read::rebuild::{QueueEnd, queue_ends};
 pub use self::read::run_builder::RunBuilder;
 pub use self::read::stats::QueueLag;
 pub use self::read::trim::PendingQueue;
@@ -239,7 +236,8 @@ impl Store {
     }
 
     /// Returns the client that holds a queue lock, and the log time of the last renewal.
-    pub fn lock_holder(&self, group: &str, topic: &str, queue: i32) -> Option<(String, i64)> {
+    #[cfg(test)]
+    fn lock_holder(&self, group: &str, topic: &str, queue: i32) -> Option<(String, i64)> {
         let queue = format::command::QueueId {
             topic: topic.to_string(),
             queue,
