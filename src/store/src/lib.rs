@@ -236,8 +236,7 @@ impl Store {
     }
 
     /// Returns the client that holds a queue lock, and the log time of the last renewal.
-    #[cfg(test)]
-    fn lock_holder(&self, group: &str, topic: &str, queue: i32) -> Option<(String, i64)> {
+    pub fn lock_holder(&self, group: &str, topic: &str, queue: i32) -> Option<(String, i64)> {
         let queue = format::command::QueueId {
             topic: topic.to_string(),
             queue,

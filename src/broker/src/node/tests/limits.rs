@@ -26,8 +26,8 @@ async fn a_lock_needs_a_short_client_id_and_an_existing_group() {
         let reply = client.call(code::LOCK_BATCH_MQ, &[], &asked).await;
         assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
         let granted = reply.body[..] != b"{\"lockOKMQSet\":[]}"[..];
-        let is_locked = !server.node.store.locked_by(group, "c1").is_empty();
-        assert_eq!((granted, is_locked), (group == "g", group == "g"));
+        let holder = server.node.store.lock_holder(group, "t", 0);
+        assert_eq!((granted, holder.is_some()), (group == "g", group == "g"));
     }
     server.node.cluster.group.shutdown().await;
 }

@@ -93,11 +93,11 @@ async fn unregistering_a_consumer_releases_its_locks() {
     lock(code::LOCK_BATCH_MQ, "c1", 0, &mut frames);
     client.stream.write_all(&frames).await.unwrap();
     client.frame().await;
-    let locks = || server.node.store.locked_by("g", "c1").len();
-    assert_eq!(locks(), 1);
+    let holder = || server.node.store.lock_holder("g", "t", 0);
+    assert_eq!(holder().map(|(client, _)| client).as_deref(), Some("c1"));
     let leave = [("clientID", "c1"), ("consumerGroup", "g")];
     client.call(code::UNREGISTER_CLIENT, &leave, "").await;
-    assert_eq!(locks(), 0);
+    assert_eq!(holder(), None);
     server.node.cluster.group.shutdown().await;
 }
 
