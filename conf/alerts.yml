@@ -175,6 +175,13 @@ groups:
         annotations:
           summary: "Disk usage forces {{ $labels.node_id }} to delete messages that have not expired"
           description: "Consumers that lag lose messages. Free disk space, or shorten the retention time."
+      - alert: QuorumlogDeletionFreesNothing
+        expr: max_over_time(quorumlog_deletion_frees_nothing[5m]) == 1
+        for: 0s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.node }} is nearly full, and deleted segments free no space"
+          description: "Remove the hard links or snapshots of its data directory, or sends will be refused."
       # A repair during the start precedes the first scrape. A witness does not count repairs.
       - alert: QuorumlogDamagedLog
         expr: (quorumlog_log_damaged_segments > 0 or (quorumlog_log_repairs_total > 0 and time() - quorumlog_start_time_seconds < 3600) or increase(quorumlog_log_repairs_total[1h])) > 0

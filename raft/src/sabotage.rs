@@ -191,6 +191,8 @@ registry! {
     AbsentVoterAwaited = "absent-voter-awaited";
     /// A leader ignores the retention limits that an absent voter has announced.
     AnnouncedLimitsIgnored = "announced-limits-ignored";
+    /// Forced deletion continues although it frees no space.
+    FutileDeletionRepeated = "futile-deletion-repeated";
     /// A voter gives up the end of its log although its leader has no majority.
     TailGivenUp = "tail-given-up";
     /// A recovery does not call the voters that the data directory records.

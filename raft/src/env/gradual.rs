@@ -17,6 +17,9 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use super::Files;
+use super::space::{Freed, gain};
+
 /// The number of bytes that one truncation frees.
 const STEP_BYTES: u64 = 1 << 20;
 /// The longest wait for the readers of a deleted file. A paused scrub closes the file sooner.
@@ -41,30 +44,42 @@ pub(super) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     }
 }
 
-/// Deletes a segment file. Blocks for several times as long as an ordinary deletion.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
-    let file = OpenOptions::new().read(true).write(true).open(path);
-    std::fs::remove_file(path)?;
-    if let (Ok(file), Some(dir)) = (file, path.parent()) {
+/// Deletes a segment file. A gradual deletion blocks for several times as long as an ordinary one.
+pub(super) fn remove(files: &dyn Files, path: &Path, is_gradual: bool) -> io::Result<Freed> {
+    // The length would overstate a sparse or compressed file. `st_blocks` counts 512 bytes.
+    let allocated = path.symlink_metadata()?.blocks() * 512;
+    let file = is_gradual.then(|| OpenOptions::new().read(true).write(true).open(path));
+    let mut returned = gain(files, path, || std::fs::remove_file(path))?;
+    if let Some(Ok(file)) = file {
         // After an error, closing the file frees the rest.
-        let _ = shrink(&file, dir);
+        returned += shrink(files, &file, path).unwrap_or(0);
+        returned += gain(files, path, || {
+            drop(file);
+            Ok(())
+        })?;
     }
-    Ok(())
+    Ok(Freed {
+        allocated,
+        returned,
+    })
 }
 
-fn shrink(file: &File, dir: &Path) -> io::Result<()> {
+/// Truncates a file whose name `path` was removed. Returns the bytes that became free.
+fn shrink(files: &dyn Files, file: &File, path: &Path) -> io::Result<u64> {
     let metadata = file.metadata()?;
     if metadata.nlink() > 0 || metadata.len() <= STEP_BYTES {
-        return Ok(());
+        return Ok(0);
     }
     lock_exclusively(file, READERS_WAIT)?;
-    File::open(dir)?.sync_all()?;
+    File::open(path.parent().unwrap_or(path))?.sync_all()?;
+    let mut returned = 0;
     for step in (0..metadata.len().div_ceil(STEP_BYTES)).rev() {
         let begun = Instant::now();
-        file.set_len(step * STEP_BYTES)?;
+        // The writes of other programs during the pauses must not hide the gain.
+        returned += gain(files, path, || file.set_len(step * STEP_BYTES))?;
         sleep(2 * begun.elapsed());
     }
-    Ok(())
+    Ok(returned)
 }
 
 /// Takes an exclusive `flock`. Fails with `WouldBlock` if another lock outlasts `wait`.
@@ -83,6 +98,7 @@ pub(super) fn lock_exclusively(file: &File, wait: Duration) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::env::Env;
 
     #[test]
     fn a_file_is_truncated_only_without_a_reader_and_another_name() {
@@ -97,7 +113,7 @@ mod tests {
             if has_link {
                 std::fs::hard_link(&path, dir.path().join("copy")).unwrap();
             }
-            remove(&path).unwrap();
+            remove(&*Env::real().files, &path, true).unwrap();
             assert_eq!(
                 (path.exists(), unlocked.metadata().unwrap().len()),
                 (false, left)

@@ -32,7 +32,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::ports::{BoundPort, ClientListener, ClientSocket, Ports};
 pub use self::resolver::Resolver;
-pub use self::space::Space;
+pub use self::space::{Freed, Space};
 
 /// The alignment of offsets, lengths and memory addresses for direct I/O, in bytes.
 pub const DIRECT_BLOCK: usize = 4096;
@@ -199,13 +199,18 @@ pub trait Files: Send + Sync + 'static {
     ///
     /// Fails if the file does not exist or cannot be removed.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Like [`Files::remove`] for a segment file, but takes longer and delays other I/O less.
+    /// Like [`Files::remove`] for a segment file, and measures the effect. A gradual removal takes
+    /// longer, and delays other I/O less.
     ///
     /// # Errors
     ///
     /// Fails if the file does not exist or cannot be removed.
-    fn remove_gradually(&self, path: &Path) -> io::Result<()> {
-        self.remove(path)
+    fn remove_segment(&self, path: &Path, _is_gradual: bool) -> io::Result<Freed> {
+        let length = self.open_read_only(path).and_then(|file| file.len());
+        Ok(Freed {
+            allocated: length.unwrap_or(0),
+            returned: space::gain(self, path, || self.remove(path))?,
+        })
     }
     /// Returns whether `path` exists.
     ///

@@ -375,8 +375,8 @@ impl Files for RealFiles {
         std::fs::remove_file(path)
     }
 
-    fn remove_gradually(&self, path: &Path) -> io::Result<()> {
-        gradual::remove(path)
+    fn remove_segment(&self, path: &Path, is_gradual: bool) -> io::Result<super::Freed> {
+        gradual::remove(self, path, is_gradual)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -87,6 +87,7 @@ impl Log {
             next_segment_missing: AtomicBool::new(false),
             damaged_segments: Default::default(),
             deletions: Arc::default(),
+            freed: Arc::default(),
             timeline: Default::default(),
             fatal: watch::Sender::default(),
         });

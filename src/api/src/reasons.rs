@@ -204,6 +204,9 @@ reasons! {
     unread_deleted() =
         "retention has deleted unread messages in the last hour. The web page and the log name \
          the consumer groups (docs/reference/retention.md#unread-messages)";
+    deletion_frees_nothing() =
+        "the disk is nearly full, and deleted segments free no space. Remove the hard links or \
+         snapshots of the data directory (docs/reference/retention.md#deletions-that-free-nothing)";
     limit_near(key, limit, used, percent) =
         "{key}={limit} has {used} in use, which is {percent}% of the usage at which a client is \
          rejected. Use less, or raise the limit (docs/reference/limits.md)";

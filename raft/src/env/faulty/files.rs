@@ -149,6 +149,11 @@ impl Files for FaultyFiles {
         Ok(disk.free.unwrap_or(u64::MAX).min(disk.room()))
     }
 
+    fn used_bytes(&self, _: &Path) -> io::Result<u64> {
+        let disk = self.disk();
+        Ok(if disk.reports_usage { disk.used() } else { 0 })
+    }
+
     fn write_time(&self) -> Duration {
         let mut disk = self.disk();
         let (from, below) = disk.pace;

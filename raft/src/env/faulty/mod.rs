@@ -94,6 +94,10 @@ struct Disk {
     full: bool,
     /// Maximum total length of all files, or `None` for no limit.
     capacity: Option<u64>,
+    /// If set, the file system reports its used bytes.
+    reports_usage: bool,
+    /// The inodes that keep their space when they are deleted.
+    pinned: BTreeSet<usize>,
     /// Half-open range of the simulated latency of one write batch.
     pace: (Duration, Duration),
     /// If set, file fsyncs block.
@@ -144,6 +148,18 @@ impl FaultyFiles {
     pub fn set_room(&self, free: Option<u64>) {
         let mut disk = self.disk();
         disk.capacity = free.map(|free| disk.used() + free);
+    }
+
+    /// Like [`FaultyFiles::set_room`] with a total of `bytes`. The usage in percent is reported too.
+    pub fn set_size(&self, bytes: u64) {
+        let mut disk = self.disk();
+        (disk.capacity, disk.reports_usage) = (Some(bytes), true);
+    }
+
+    /// Takes or removes a snapshot. While it exists, the deletion of its files frees no space.
+    pub fn set_snapshot(&self, exists: bool) {
+        let mut disk = self.disk();
+        disk.pinned = disk.names.values().copied().filter(|_| exists).collect();
     }
 
     /// Durably deletes a file as another process would: open handles keep working.
@@ -448,7 +464,9 @@ impl Disk {
     }
 
     fn used(&self) -> u64 {
-        let lengths = self.names.values().map(|at| self.inodes[*at].now.len());
+        let unpinned = self.names.values().filter(|at| !self.pinned.contains(at));
+        let inodes = unpinned.chain(&self.pinned);
+        let lengths = inodes.map(|at| self.inodes[*at].now.len());
         lengths.sum::<usize>() as u64
     }
 

@@ -14,6 +14,11 @@ impl Group {
         self.inner.disk_space.percent_of_majority(&voters)
     }
 
+    /// Returns the usage of this node's disk in percent, as last measured.
+    pub fn own_disk_percent(&self) -> u8 {
+        self.inner.disk_space.percent()
+    }
+
     /// Returns the free space on this node's disk in bytes, as last measured.
     pub fn disk_free(&self) -> u64 {
         self.inner.disk_space.free()

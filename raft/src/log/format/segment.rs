@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::header::{HEADER_BYTES, Header};
 use super::table::Table;
-use crate::env::{Files, LogFile, is_full};
+use crate::env::{Files, Freed, LogFile, is_full};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
@@ -155,18 +155,20 @@ pub(crate) fn remove(files: &dyn Files, path: &Path) -> io::Result<()> {
     remove_with(files, path, |path| files.remove(path))
 }
 
-/// Like [`remove`], with [`Files::remove_gradually`] for the segment file.
-pub(crate) fn remove_gradually(files: &dyn Files, segment: &Path) -> io::Result<()> {
+/// Like [`remove`], with [`Files::remove_segment`] for the segment file.
+pub(crate) fn purge(files: &dyn Files, segment: &Path, is_gradual: bool) -> io::Result<Freed> {
+    let mut freed = Freed::default();
     remove_with(files, segment, |path| match path == segment {
-        true => files.remove_gradually(path),
+        true => files.remove_segment(path, is_gradual).map(|of| freed = of),
         false => files.remove(path),
-    })
+    })?;
+    Ok(freed)
 }
 
 fn remove_with(
     files: &dyn Files,
     path: &Path,
-    remove: impl Fn(&Path) -> io::Result<()>,
+    mut remove: impl FnMut(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
     for path in [&path.with_extension("entries"), path] {
         if files.exists(path)? {

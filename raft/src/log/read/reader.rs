@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::env::{LogFile, WriterMode};
+use crate::env::{Freed, LogFile, WriterMode};
 use crate::log::error::ReadError;
 use crate::log::format::codec::{Expected, FRAME_BYTES, Kind, decode_members};
 use crate::log::format::scan::{ScanStep, Scanner};
@@ -226,6 +226,11 @@ impl LogReader {
     /// Returns whether the files of purged segments are still being deleted in the background.
     pub fn is_deleting(&self) -> bool {
         Arc::strong_count(&self.shared.deletions) > 1
+    }
+
+    /// Returns the total effect of the deletions of purged segments since the log was opened.
+    pub fn freed(&self) -> Freed {
+        *self.shared.freed.lock()
     }
 
     /// Returns the recent times of the node's entries and background work.

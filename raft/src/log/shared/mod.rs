@@ -20,7 +20,7 @@ use super::format::identity::Identity;
 use super::format::segment::Segment;
 use super::options::Options;
 use super::repair::damaged_segments::DamagedSegments;
-use crate::env::{Files, LogFile, WriterMode};
+use crate::env::{Files, Freed, LogFile, WriterMode};
 use crate::timeline::Timeline;
 use crate::types::{AppliedMark, Checkpoint};
 
@@ -50,6 +50,8 @@ pub(crate) struct Shared {
     pub damaged_segments: DamagedSegments,
     /// Every background deletion of purged segments holds a clone until it ends.
     pub deletions: Arc<()>,
+    /// The effect of all purges since the log was opened.
+    pub freed: Arc<Mutex<Freed>>,
     pub timeline: Timeline,
     pub fatal: watch::Sender<Option<String>>,
 }

@@ -35,7 +35,15 @@ impl Writer {
         {
             return Ok(());
         }
-        self.unlink(dropped.iter())
+        let files = self.shared.files.as_ref();
+        for segment in &dropped {
+            let freed = segment::purge(files, &segment.path, false)?;
+            self.shared.freed.lock().add(freed);
+        }
+        if !dropped.is_empty() {
+            files.sync_dir(&self.shared.log_dir)?;
+        }
+        Ok(())
     }
 
     /// Deletes segments on a background thread, because deleting a large file takes tens of
@@ -44,6 +52,7 @@ impl Writer {
         let (files, before) = (self.shared.files.clone(), self.removing.take());
         let (timeline, deletion) = (self.shared.timeline.clone(), self.shared.deletions.clone());
         let (shared, end) = (Arc::downgrade(&self.shared), self.shared.state.lock().end);
+        let total = self.shared.freed.clone();
         // A witness has space for only a few segments, so it frees them immediately.
         let may_wait = !self.shared.options.is_witness;
         let remove = move || {
@@ -55,15 +64,13 @@ impl Writer {
                     .upgrade()
                     .map_or(u64::MAX, |log| log.state.lock().end);
                 freed += header.capacity;
-                let removed = match may_wait && keeps_up(freed, new_end.saturating_sub(end)) {
-                    true => segment::remove_gradually(files.as_ref(), path),
-                    false => segment::remove(files.as_ref(), path),
-                };
-                if let Err(error) = removed {
-                    tracing::warn!(
+                let is_gradual = may_wait && keeps_up(freed, new_end.saturating_sub(end));
+                match segment::purge(files.as_ref(), path, is_gradual) {
+                    Ok(effect) => total.lock().add(effect),
+                    Err(error) => tracing::warn!(
                         path = %path.display(), %error,
                         "cannot delete a purged segment; the next start will retry"
-                    );
+                    ),
                 }
             }
             drop(deletion);

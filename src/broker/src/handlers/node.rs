@@ -39,7 +39,7 @@ impl Node {
         let naming = Arc::new(Naming::new(shared()));
         let pending = Arc::new(Pending::new(shared(), clients.clone()));
         let retention = Arc::new(Retention::new(shared(), pending.clone()));
-        let status = Arc::new(Reporting::new(shared()));
+        let status = Arc::new(Reporting::new(shared(), retention.clone()));
         Node {
             produce: Produce::new(shared(), clients.clone(), pending.clone()).into(),
             pull: Pulls::new(shared(), clients.clone(), naming.clone()).into(),

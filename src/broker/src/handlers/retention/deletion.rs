@@ -14,6 +14,7 @@ use quorumlog_store::{Command, Store, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::Retention;
+use super::effect::is_purged;
 use super::limits::CommonLimits;
 use crate::cluster::endpoint::Prepared;
 use crate::handlers::context::Proposing;
@@ -64,6 +65,7 @@ pub(crate) async fn run(node: Proposing<Retention>) {
     let mut logged_ms = None;
     loop {
         sleep(node.config.retention.interval).await;
+        node.effect.save(&node).await;
         let why = match node.cluster.group.gate(WriteKind::Reclaim) {
             Err(full @ LogRefusal::WitnessFull) => Some(full.to_string()),
             Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) => {
@@ -125,11 +127,20 @@ fn log_bytes(node: &Retention) -> u64 {
     node.store.segment_ends().1.saturating_sub(trimmed)
 }
 
-/// Returns whether this node has deleted the files of all trimmed segments.
-fn is_purged(node: &Retention) -> bool {
-    let reader = node.cluster.group.reader();
-    let oldest = reader.segment_at(reader.first_position());
-    oldest.is_some_and(|(_, end)| end > node.store.trimmed()) && !reader.is_deleting()
+/// Returns the disk usage in percent by which a round decides.
+async fn reducible_usage(node: &Retention) -> u8 {
+    // Ignore disk usage until the last round's segments are deleted, or too much would be trimmed.
+    if !is_purged(node) {
+        return 0;
+    }
+    let (percent, keys) = (node.cluster.group.disk_percent(), &node.live().retention);
+    if keys.force_enabled
+        && percent > keys.forced_percent
+        && !node.effect.permits_forced_deletion(node).await
+    {
+        return keys.forced_percent;
+    }
+    percent
 }
 
 async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Progress, Refusal> {
@@ -141,12 +152,7 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     {
         delivery::deliver(node, vec![command.into()]).await?;
     }
-    // Ignore disk usage until the last round's segments are deleted, or too much would be trimmed.
-    let disk_percent = if is_purged(node) {
-        node.cluster.group.disk_percent()
-    } else {
-        0
-    };
+    let disk_percent = reducible_usage(node).await;
     let CommonLimits { keys, unreported } = &node.voter_limits.common(node);
     let (ends, end) = node.store.segment_ends();
     let forced = forced(keys, disk_percent, &ends, end);

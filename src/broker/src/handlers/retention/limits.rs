@@ -137,7 +137,7 @@ pub(super) struct VoterLimits {
 }
 
 /// Returns no voter for a node that cannot be elected.
-fn other_data_voters(node: &Context) -> Vec<NodeId> {
+pub(super) fn other_data_voters(node: &Context) -> Vec<NodeId> {
     let view = node.cluster.group.view();
     let view = view.borrow();
     let voters = view

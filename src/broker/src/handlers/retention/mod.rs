@@ -1,6 +1,7 @@
 //! Retention of the log, and the recount of the limited parts of the state.
 
 pub(super) mod deletion;
+pub(super) mod effect;
 pub(super) mod limits;
 mod recount;
 mod state;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use super::effect::{DeletionEffect, EffectWatch};
 use super::limits::VoterLimits;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::pending::Pending;
@@ -13,6 +14,7 @@ pub(crate) struct Retention {
     /// Whether an admin has requested the deletion of expired segments, and it is incomplete.
     pub(super) expiry_requested: AtomicBool,
     pub(super) voter_limits: VoterLimits,
+    pub(super) effect: EffectWatch,
 }
 
 impl_feature!(Retention);
@@ -22,8 +24,14 @@ impl Retention {
         Retention {
             expiry_requested: AtomicBool::new(false),
             voter_limits: VoterLimits::new(),
+            effect: EffectWatch::load(&context),
             context,
             pending,
         }
+    }
+
+    /// Returns whether a forced deletion would free space on this node's disk.
+    pub fn deletion_effect(&self) -> DeletionEffect {
+        self.effect.verdict(self)
     }
 }

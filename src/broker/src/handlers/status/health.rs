@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::stats::downtime::Outages;
 use crate::cluster::stats::results::FailedSends;
+pub use crate::handlers::retention::effect::DeletionEffect;
 pub use crate::handlers::retention::limits::RetentionLimits;
 
 /// The extension field that requests a report. Its value is `node` or `group`.
@@ -74,6 +75,8 @@ pub struct NodeReport {
     pub dead_letter_groups: u64,
     /// Whether disk usage is forcing the node to delete messages that have not expired.
     pub deletes_forcibly: bool,
+    /// Whether a forced deletion would free space on the node's disk.
+    pub deletion_effect: DeletionEffect,
     /// Findings that need attention, but do not affect the group's health.
     pub warnings: Vec<String>,
     /// The position of the oldest retained log entry.

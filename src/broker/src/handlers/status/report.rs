@@ -112,6 +112,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
         dead_letters: dead_letters.iter().map(|(_, count)| count).sum(),
         dead_letter_groups: dead_letters.len() as u64,
         deletes_forcibly: warnings::deletes_forcibly(node),
+        deletion_effect: node.retention.deletion_effect(),
         messages_in: node.store.stored_total().count.messages,
         messages_out: node.traffic.served_total().messages,
         refused: cluster.stats.send_results.failures(),
@@ -149,6 +150,7 @@ fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeR
         report.refuses = refusal(node).map(|why| report.record(why));
     }
     let mut warnings = warnings::of_node(node, report.leads());
+    warnings.extend(warnings::of_retention(report));
     warnings.extend(report.replicas.iter().filter_map(backlog::warning));
     report.warnings = warnings.into_iter().map(|why| report.record(why)).collect();
     let conflicts = conflicts(node, standing).into_iter();

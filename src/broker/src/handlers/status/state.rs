@@ -8,6 +8,7 @@ use parking_lot::RwLock;
 use super::address::AddressWatch;
 use super::backlog::WitnessSpaces;
 use crate::handlers::context::{Context, impl_feature};
+use crate::handlers::retention::Retention;
 
 /// The findings of leader placement.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +22,7 @@ pub(super) struct PlacementStatus {
 /// The source of a node's status reports.
 pub struct Reporting {
     context: Arc<Context>,
+    pub(super) retention: Arc<Retention>,
     /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
     /// thread.
     pub(super) age_read_lock: Arc<tokio::sync::Mutex<()>>,
@@ -34,7 +36,7 @@ pub struct Reporting {
 impl_feature!(Reporting);
 
 impl Reporting {
-    pub(crate) fn new(context: Arc<Context>) -> Self {
+    pub(crate) fn new(context: Arc<Context>, retention: Arc<Retention>) -> Self {
         Reporting {
             age_read_lock: Arc::default(),
             placement: RwLock::default(),
@@ -42,6 +44,7 @@ impl Reporting {
             witness_spaces: Arc::default(),
             address_watch: AddressWatch::default(),
             context,
+            retention,
         }
     }
 

@@ -9,7 +9,7 @@ use quorumlog_api::limits::{Gauge, Resource};
 use quorumlog_api::{Reason, reasons};
 
 use super::generations;
-use super::health::{Health, NodeReport};
+use super::health::{DeletionEffect, Health, NodeReport};
 use crate::handlers::context::Context;
 
 /// The [fill](quorumlog_api::limits::Limits::fill) above which a limit is reported.
@@ -38,6 +38,15 @@ pub(super) fn of_node(node: &Context, leads: bool) -> Vec<Reason> {
     }
     if leads && node.store.latest_loss_ms() > Some(node.log_time_ms() - LOSS_REPORTED_MS) {
         warnings.push(reasons::unread_deleted());
+    }
+    warnings
+}
+
+/// Returns the findings that keep retention from freeing space, or from keeping messages.
+pub(super) fn of_retention(report: &NodeReport) -> Vec<Reason> {
+    let mut warnings = Vec::new();
+    if report.deletion_effect == DeletionEffect::FreesNothing {
+        warnings.push(reasons::deletion_frees_nothing());
     }
     warnings
 }

@@ -23,7 +23,7 @@ use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::handlers::Node;
 use crate::handlers::context::attributes::is_priority;
 use crate::handlers::context::topic_settings::is_ordered;
-use crate::handlers::status::health::{GroupReport, NodeReport, Probe};
+use crate::handlers::status::health::{DeletionEffect, GroupReport, NodeReport, Probe};
 use crate::handlers::status::settings::Comparison;
 use crate::handlers::status::warnings;
 use crate::server::audit;
@@ -484,11 +484,13 @@ fn replicas(out: &mut Series, report: &NodeReport) {
 
 fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
     let (topics, groups) = node.store.topic_and_group_count();
+    let frees_nothing = report.deletion_effect == DeletionEffect::FreesNothing;
     for (name, value) in [
         ("rocketmq_broker_permission", node.live().permission.into()),
         ("rocketmq_topic_number", topics as u64),
         ("rocketmq_consumer_group_number", groups as u64),
         ("quorumlog_forced_deletion", report.deletes_forcibly.into()),
+        ("quorumlog_deletion_frees_nothing", frees_nothing.into()),
         (
             "quorumlog_key_index_backlog_segments",
             node.store.segments_without_run() as u64,

@@ -89,6 +89,7 @@ export default {
   witness_room_unknown: "它的可用空间未知",
   one_way_dropped: "位点提交等单向请求被丢弃（启动以来共 {count} 个）：{detail}",
   unread_deleted: "过去一小时内，保留策略删除了未读消息。网页和日志中列出了相关消费组（docs/reference/retention.md#unread-messages）",
+  deletion_frees_nothing: "磁盘接近写满，但删除日志段没有释放空间。请删除数据目录的硬链接或快照（docs/reference/retention.md#deletions-that-free-nothing）",
   limit_near: "{key}={limit} 已使用 {used}，达到拒绝客户端时用量的 {percent}%。请减少用量，或提高上限（docs/reference/limits.md）",
 
   node_starting: "启动后尚未追平",
