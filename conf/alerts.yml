@@ -246,6 +246,20 @@ groups:
         annotations:
           summary: "Retention has deleted messages of {{ $labels.topic }} that {{ $labels.consumer_group }} had not read"
           description: "See `quorumlog group lag {{ $labels.consumer_group }}`. Start its consumers, or delete the group if it is abandoned."
+      - alert: QuorumlogLogHeld
+        expr: max by (cluster, consumer_group) (max_over_time(quorumlog_log_held[1m])) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The log cannot shrink, because {{ $labels.consumer_group }} keeps its unread messages"
+          description: "Start its consumers, or release the group. Otherwise the disk fills, and sends to all topics are refused."
+      - alert: QuorumlogGroupsNotProtected
+        expr: max by (cluster, node_id) (max_over_time(quorumlog_protection_incomplete[1m])) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "keep.unread does not protect every consumer group of {{ $labels.node_id }}"
+          description: "`quorumlog status` names the older node, or the group that permits broadcasting."
       - alert: QuorumlogConsumersBehind
         expr: max by (cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds) > 600000
         for: 5m

@@ -193,6 +193,12 @@ registry! {
     AnnouncedLimitsIgnored = "announced-limits-ignored";
     /// Forced deletion continues although it frees no space.
     FutileDeletionRepeated = "futile-deletion-repeated";
+    /// Retention deletes the unread messages of a protected consumer group.
+    ProtectionIgnored = "protection-ignored";
+    /// Retention deletes the POP retries of a protected consumer group.
+    RetriesUnprotected = "retries-unprotected";
+    /// A trim that was planned before a protection is proposed after it.
+    TrimFollowsProtection = "trim-follows-protection";
     /// A voter gives up the end of its log although its leader has no majority.
     TailGivenUp = "tail-given-up";
     /// A recovery does not call the voters that the data directory records.

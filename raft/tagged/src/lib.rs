@@ -8,13 +8,13 @@
 ///
 /// A row has the form `0 => Unit`, `1 => Tuple(first, second)` or `2 => Struct { name }`, and can
 /// have a `cfg` attribute. The implementations do not support self-describing formats such as JSON.
-/// `except Variant` after the table names a variant that never leaves the process.
+/// `except A, B` after the table names variants that never leave the process.
 #[macro_export]
 macro_rules! tagged {
     ($name:ident $(<$param:ident>)? { $(
         $(#[$attribute:meta])*
         $tag:literal => $variant:ident $(($($item:ident),* $(,)?))? $({$($field:ident),* $(,)?})?
-    ),* $(,)? } $(except $local:ident)?) => {
+    ),* $(,)? } $(except $($local:ident),+)?) => {
         impl $(<$param: ::serde::Serialize>)? ::serde::Serialize for $name $(<$param>)? {
             fn serialize<S>(&self, to: S) -> ::std::result::Result<S::Ok, S::Error>
             where
@@ -27,11 +27,11 @@ macro_rules! tagged {
                         let fields = &($($($item,)*)? $($($field,)*)?);
                         to.serialize_newtype_variant(name, $tag, variant, fields)
                     }
-                )* $(
+                )* $($(
                     $name::$local { .. } => Err(<S::Error as ::serde::ser::Error>::custom(
                         concat!(stringify!($local), " has no encoding"),
                     )),
-                )?}
+                )+)?}
             }
         }
 

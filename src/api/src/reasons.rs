@@ -207,6 +207,15 @@ reasons! {
     deletion_frees_nothing() =
         "the disk is nearly full, and deleted segments free no space. Remove the hard links or \
          snapshots of the data directory (docs/reference/retention.md#deletions-that-free-nothing)";
+    log_held(groups) =
+        "the log cannot shrink, because retention keeps the unread messages of {groups}. Start \
+         the consumers, or sends will be refused (docs/reference/retention.md#protected-groups)";
+    protection_unsupported(older) =
+        "no consumer group is protected, because a leader of an older version would delete unread \
+         messages. Upgrade and start {older} (docs/reference/retention.md#protected-groups)";
+    protection_broadcasts(groups) =
+        "keep.unread does not protect the broadcasting consumers of {groups}. Set \
+         consumeBroadcastEnable=false, or remove keep.unread";
     limit_near(key, limit, used, percent) =
         "{key}={limit} has {used} in use, which is {percent}% of the usage at which a client is \
          rejected. Use less, or raise the limit (docs/reference/limits.md)";

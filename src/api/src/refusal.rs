@@ -83,6 +83,18 @@ pub enum Refusal {
     /// forwarded.
     #[error("the requested item is not in this node's state")]
     NotHere(Box<Outcome>),
+    /// A disk is full, and a protected consumer group keeps retention from freeing space. The node
+    /// of the producer adds the group, so this variant is never forwarded.
+    #[error(
+        "{full}. Retention keeps the unread messages of consumer group {group} (keep.unread): \
+         start its consumers, or release the group"
+    )]
+    Held {
+        /// [`Refusal::DiskFull`] or [`Refusal::ReplicasFull`].
+        full: Box<Refusal>,
+        /// One of the groups that hold the oldest segment.
+        group: String,
+    },
 }
 
 quorumlog_tagged::tagged!(Refusal {
@@ -96,7 +108,7 @@ quorumlog_tagged::tagged!(Refusal {
     7 => Unavailable(text),
     8 => Unknown(text),
     9 => WitnessFull,
-} except NotHere);
+} except NotHere, Held);
 
 /// The check that an invalid request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use quorumlog_broker::import::tables::{GroupTable, TopicTable};
-use quorumlog_protocol::attributes::{MESSAGE_TYPE, PRIORITY_FACTOR, percentage};
+use quorumlog_protocol::attributes::{KEEP_UNREAD, MESSAGE_TYPE, PRIORITY_FACTOR, percentage};
 use quorumlog_protocol::body::TopicSettings;
 use quorumlog_protocol::names;
 use serde::Serialize;
@@ -87,6 +87,8 @@ fn of_group(settings: &Value) -> Profile {
     let factor = factor.and_then(percentage).filter(|percent| *percent < 100);
     let mut profile = changed(settings, defaults);
     profile.extend(factor.map(|percent| (PRIORITY_FACTOR, percent.to_string())));
+    let kept = settings["attributes"][KEEP_UNREAD].as_str();
+    profile.extend(kept.map(|topics| (KEEP_UNREAD, topics.to_string())));
     profile
 }
 

@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use crate::names;
+
 /// The topic attribute that selects the type of the topic's messages.
 pub const MESSAGE_TYPE: &str = "message.type";
 /// The topic attribute that selects the kind of RocketMQ's consume queues.
@@ -18,6 +20,9 @@ pub const RESERVE_TIME: &str = "reserve.time";
 pub const LITE_EXPIRATION: &str = "lite.topic.expiration";
 /// The group attribute with the percentage of pops that follow the priorities.
 pub const PRIORITY_FACTOR: &str = "priority.factor";
+/// The group attribute with the topics whose unread messages retention keeps, separated by `;`.
+/// RocketMQ does not have it.
+pub const KEEP_UNREAD: &str = "keep.unread";
 /// The value of [`MESSAGE_TYPE`] for a topic whose queue ids are priorities.
 pub const PRIORITY: &str = "PRIORITY";
 
@@ -62,6 +67,9 @@ pub enum AttributeError {
     /// The value is no percentage.
     #[error("is not a number from 0 to 100")]
     NoPercentage,
+    /// The value is no list of topics that a consumer group can read.
+    #[error("is not a list of topics that a group can consume, separated by ';'")]
+    NoTopics,
     /// The value asks for a missing feature.
     #[error("is not supported, because {0}: remove the attribute")]
     Unsupported(&'static str),
@@ -73,7 +81,7 @@ pub enum AttributeError {
 ///
 /// Fails if the key or the value is invalid, or if the value asks for a missing feature.
 pub fn check(scope: Scope, key: &str, value: &str) -> Result<(), AttributeError> {
-    use AttributeError::{NoPercentage, NotListed, UnknownKey, Unsupported};
+    use AttributeError::{NoPercentage, NoTopics, NotListed, UnknownKey, Unsupported};
     let one_of = |values: &'static [&'static str]| match values.contains(&value) {
         true => Ok(()),
         false => Err(NotListed(values)),
@@ -90,12 +98,13 @@ pub fn check(scope: Scope, key: &str, value: &str) -> Result<(), AttributeError>
             "fileReservedTime sets the retention of all topics",
         )),
         (Scope::Group, PRIORITY_FACTOR, _) => percentage(value).map(drop).ok_or(NoPercentage),
+        (Scope::Group, KEEP_UNREAD, _) => is_topic_list(value).then_some(()).ok_or(NoTopics),
         _ if key.starts_with("lite.") => Err(Unsupported(NO_LITE_TOPICS)),
         _ => Err(UnknownKey),
     }
 }
 
-/// Returns whether RocketMQ has this key, even if its feature is missing here.
+/// Returns whether this key exists here or in RocketMQ.
 pub fn is_known(scope: Scope, key: &str) -> bool {
     check(scope, key, Default::default()) != Err(AttributeError::UnknownKey)
 }
@@ -103,6 +112,17 @@ pub fn is_known(scope: Scope, key: &str) -> bool {
 /// Parses a value of [`PRIORITY_FACTOR`].
 pub fn percentage(value: &str) -> Option<u32> {
     value.parse().ok().filter(|percent| *percent <= 100)
+}
+
+/// Iterates over the topics in a value of [`KEEP_UNREAD`].
+pub fn topic_list(value: &str) -> impl Iterator<Item = &str> {
+    value.split(';').filter(|topic| !topic.is_empty())
+}
+
+/// No consumer commits an offset in a topic of pending messages, so it would hold the log for ever.
+fn is_topic_list(value: &str) -> bool {
+    let is_valid = |topic| names::check_topic(topic).is_ok() && !names::is_pending_topic(topic);
+    topic_list(value).next().is_some() && topic_list(value).all(is_valid)
 }
 
 /// Returns whether a stored attribute has its documented effect. `BatchCQ` is accepted without an
@@ -133,6 +153,10 @@ mod tests {
             (Topic, "lite.topic.expiration=10", Err("lite topics")),
             (Group, "priority.factor=0", Ok(true)),
             (Group, "priority.factor=101", Err("from 0 to 100")),
+            (Group, "keep.unread=a;%DLQ%b", Ok(true)),
+            (Group, "keep.unread=a,b", Err("separated by ';'")),
+            (Group, "keep.unread=", Err("list of topics")),
+            (Group, "keep.unread=SCHEDULE_TOPIC_XXXX", Err("can consume")),
             (Group, "lite.bind.topic=t", Err("lite topics")),
             (Group, "no.such.key=1", Err("unsupported key")),
             (Group, "message.type=FIFO", Err("unsupported key")),

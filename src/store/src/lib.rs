@@ -73,6 +73,7 @@ pub use self::read::rebuild::{QueueEnd, queue_ends};
 pub use self::read::run_builder::RunBuilder;
 pub use self::read::stats::QueueLag;
 pub use self::read::trim::PendingQueue;
+pub use self::read::unread::Floors;
 pub use self::state::pending::PendingBytes;
 pub use self::state::pending::transactions::checks::CheckQueue;
 pub use self::state::pending::transactions::endings::Ending;

@@ -154,3 +154,44 @@ async fn one_large_timer_among_small_timers_does_not_stop_retention() {
     displace(&to).await;
     assert_eq!(send(&to, timer(1)).await.code, 0);
 }
+
+async fn protect(to: &Connection, topics: &str, broadcasts: bool) -> Frame {
+    let settings = json!({"groupName": "kept", "consumeBroadcastEnable": broadcasts,
+        "attributes": {"+keep.unread": topics}});
+    let update = Frame::request(200).with_body(settings.to_string());
+    to.request(update).await.unwrap()
+}
+
+#[apply(simulated)]
+async fn a_protected_group_holds_only_its_own_unread_messages_also_in_a_recreated_topic() {
+    let cluster = Setup::default().with_all(&KEYS).start("t", 1).await;
+    let to = cluster.connect_follower().await;
+    let refused = protect(&to, "t", true).await;
+    assert!(
+        refused.remark_text().contains("broadcasting"),
+        "{refused:?}"
+    );
+    assert_eq!(protect(&to, "t;absent", false).await.code, 0);
+    create_topic(&to, "other").await;
+    for key in ["first", "recreated"] {
+        put(&to, &Message::new("other", 0, key, "body")).await;
+        displace(&to).await;
+        let offset = put(&to, &Message::new("t", 0, key, "body")).await;
+        for number in 0..15 {
+            let key = format!("{key}{number}");
+            put(&to, &Message::new("bulk", 0, &key, vec![7; 300_000])).await;
+        }
+        call_ok(&to, Frame::request(329)).await;
+        sleep(Duration::from_secs(3)).await;
+        let report = group_report_of(&to).await;
+        let mut warnings = report.reports().flat_map(|node| &node.warnings);
+        assert!(warnings.any(|text| text.contains("unread messages of kept")));
+        let start = to.consumer_offset("kept", "t", 0).await.unwrap();
+        assert_eq!(start, Some(offset));
+
+        to.commit_offset("kept", "t", 0, offset + 1).await.unwrap();
+        displace(&to).await;
+        to.delete_topic("t").await.unwrap();
+        cluster.create_topic("t", 1).await;
+    }
+}

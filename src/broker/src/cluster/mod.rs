@@ -10,6 +10,7 @@
 
 pub(crate) mod acks;
 pub(crate) mod availability;
+mod backlog;
 pub(crate) mod clock;
 pub(crate) mod consistency;
 mod diagnosis;
@@ -64,6 +65,8 @@ pub struct Cluster {
     /// The queue through which the leader proposes writes. See [`proposer::Proposing`].
     proposer: Proposer,
     pub(crate) acks: Arc<Acks>,
+    /// The protected consumer groups on a full disk.
+    pub(crate) backlog: Arc<backlog::Backlog>,
     /// The send statistics of this node.
     pub(crate) stats: Arc<Stats>,
     /// The time that the writes which this node proposed have spent in each stage.

@@ -24,7 +24,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use quorumlog_api::limits::Permit;
-use quorumlog_api::{Outcome, Refusal, RequestKind, Responder};
+use quorumlog_api::{ClientRequest, Outcome, Refusal, RequestKind, Responder};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::timing::TimedMutex;
 use quorumlog_store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
@@ -567,6 +567,12 @@ impl Stream {
     fn respond(&self, write: OpenWrite, outcome: Outcome) {
         let outcome = match outcome {
             Err(busy @ Refusal::Busy(_)) => Err((self.diagnose)(busy, write.request.arrived)),
+            // The refusal of another write can become the response to a peer.
+            Err(full @ (Refusal::DiskFull { .. } | Refusal::ReplicasFull))
+                if matches!(write.request.body, ClientRequest::Send(_)) =>
+            {
+                Err((self.diagnose)(full, write.request.arrived))
+            }
             outcome => outcome,
         };
         write.respond(outcome);

@@ -23,7 +23,6 @@ pub(crate) struct Write {
     /// Whether the change would leave the applied state as it is. An idle leader does not log it.
     pub is_redundant: bool,
     /// Values whose destructors run when the outcome of the write is known.
-    #[expect(dead_code, reason = "held only for their destructors")]
     pub guards: Vec<Guard>,
     /// The transaction that the write ends. Metrics count it once the write is applied.
     pub ends: Option<Box<TransactionEnd>>,
@@ -121,6 +120,10 @@ pub(super) fn kind_of(command: &Command) -> WriteKind {
         Command::Trim { .. } | Command::OpenSession { .. } => WriteKind::Reclaim,
         // After a restart, retention waits until the clock has resumed.
         Command::ResumeClock { .. } => WriteKind::Reclaim,
+        // The router has checked the space for a pop, which is larger for a protected group.
+        Command::Pop(..) | Command::ForwardedPop(..) | Command::EnsureOffsets { .. } => {
+            WriteKind::Reclaim
+        }
         _ => WriteKind::State,
     }
 }

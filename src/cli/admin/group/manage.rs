@@ -1,7 +1,7 @@
 //! The `quorumlog group` commands that create, show, update and delete a consumer group.
 
 use quorumlog_broker::client::Request;
-use quorumlog_protocol::attributes::{self, PRIORITY_FACTOR, Scope, has_effect};
+use quorumlog_protocol::attributes::{self, KEEP_UNREAD, PRIORITY_FACTOR, Scope, has_effect};
 use quorumlog_protocol::body::groups::GroupSettings;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names;
@@ -21,10 +21,14 @@ type Settings = Map<String, Value>;
 /// The broker keeps the attributes of a group if an update omits them.
 const NOT_SETTINGS: [&str; 2] = ["groupName", "attributes"];
 
+/// The attributes that the commands treat as settings.
+const ATTRIBUTES: [&str; 2] = [KEEP_UNREAD, PRIORITY_FACTOR];
+
 const KEYS_HELP: &str = "Common keys (`quorumlog group show` lists all):
   retryMaxTimes=16                Retries before a dead letter, unless the consumer sets a limit
   consumeEnable=true              false pauses the group
   consumeMessageOrderly=false     true delivers in order to gRPC consumers
+  keep.unread=TOPIC,TOPIC         Keeps unread messages, even if sends must stop; empty releases
   priority.factor=100             The percentage of pops that follow the priorities of a topic
   brokerId=0                      The broker from which consumers read
   whichBrokerWhenConsumeSlowly=1  The broker from which they read a large backlog";
@@ -119,7 +123,7 @@ impl ManageCommand {
 fn parse(settings: &[Setting]) -> Result<Settings, CliError> {
     let empty = GroupSettings::parse(b"{}").map_err(CliError::of)?;
     let mut known = only_settings(&json!(empty)).unwrap_or_default();
-    known.insert(PRIORITY_FACTOR.into(), Value::Null);
+    known.extend(ATTRIBUTES.map(|key| (key.into(), Value::Null)));
     let mut parsed = Settings::new();
     for Setting { key, value } in settings {
         if !known.contains_key(key) {
@@ -127,10 +131,8 @@ fn parse(settings: &[Setting]) -> Result<Settings, CliError> {
             let text = format!("{key} is not a group setting. Use {}", keys.join(", "));
             return Err(CliError::new(text));
         }
-        if key == PRIORITY_FACTOR {
-            attributes::check(Scope::Group, key, value)
-                .map_err(|why| CliError::new(format!("{key}={value} {why}")))?;
-            parsed.insert(key.clone(), json!(value));
+        if ATTRIBUTES.contains(&key.as_str()) {
+            parsed.insert(key.clone(), json!(attribute(key, value)?));
             continue;
         }
         let invalid = |why: String| CliError::new(format!("{key}={value}: {why}"));
@@ -148,7 +150,46 @@ fn parse(settings: &[Setting]) -> Result<Settings, CliError> {
             .map_err(|error| invalid(error.to_string()))?;
         parsed.insert(key.clone(), typed);
     }
+    if !kept_topics(&parsed).is_empty() {
+        let broadcasts = parsed.entry("consumeBroadcastEnable");
+        broadcasts.or_insert(false.into());
+    }
     Ok(parsed)
+}
+
+/// Returns the value of an attribute as the broker stores it. An empty value removes the attribute.
+fn attribute(key: &str, value: &str) -> Result<String, CliError> {
+    // mqadmin separates attributes with commas, and a shell ends a command at a semicolon.
+    let stored = value.replace(',', ";");
+    if !stored.is_empty() {
+        attributes::check(Scope::Group, key, &stored)
+            .map_err(|why| CliError::new(format!("{key}={value} {why}")))?;
+    }
+    Ok(stored)
+}
+
+fn kept_topics(settings: &Settings) -> Vec<&str> {
+    let list = settings.get(KEEP_UNREAD).and_then(Value::as_str);
+    attributes::topic_list(list.unwrap_or_default()).collect()
+}
+
+/// Checks that `settings` protect only what they can. A misspelt topic would protect nothing.
+fn check_protection(cluster: &Cluster, group: &str, settings: &Settings) -> Result<(), CliError> {
+    let topics = kept_topics(settings);
+    if topics.is_empty() {
+        return Ok(());
+    }
+    for topic in topics {
+        cluster.find(|broker| broker.find_topic(topic), no_such_topic(topic))?;
+    }
+    let connected = cluster.ask(|broker| broker.consumers(group))?;
+    if connected.iter().any(|(_, (_, broadcasts))| *broadcasts) {
+        return Err(CliError::new(format!(
+            "group {group} uses broadcasting mode: each consumer stores its own offsets, so the \
+             broker cannot keep its unread messages"
+        )));
+    }
+    Ok(())
 }
 
 fn only_settings(config: &Value) -> Option<Settings> {
@@ -229,10 +270,14 @@ fn show(cluster: &Cluster, group: &str) -> Result<(), CliError> {
 /// Replaces all settings of a group. An omitted key gets its default.
 fn put(broker: &Broker, group: &str, mut settings: Settings) -> Result<(), CliError> {
     settings.insert("groupName".into(), group.into());
-    if let Some(factor) = settings.remove(PRIORITY_FACTOR) {
-        let change = format!("+{PRIORITY_FACTOR}");
-        settings.insert("attributes".into(), json!({change: factor}));
+    let mut changes = Settings::new();
+    for key in ATTRIBUTES {
+        if let Some(value) = settings.remove(key) {
+            let sign = if value == "" { '-' } else { '+' };
+            changes.insert(format!("{sign}{key}"), value);
+        }
     }
+    settings.insert("attributes".into(), changes.into());
     let request = Request::new(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
     broker.submit(&request.with_body(json!(settings).to_string()))
 }
@@ -244,6 +289,7 @@ fn may_apply(
     settings: &Settings,
     confirm: Confirm,
 ) -> Result<bool, CliError> {
+    check_protection(cluster, group, settings)?;
     let plan = json!({"group": group, "settings": settings});
     let drops_messages = plan["settings"]["retryQueueNums"] == 0;
     let mut action = format!("give group {group} the settings {}", plan["settings"]);

@@ -55,6 +55,11 @@ pub(super) enum ApplyError {
     )]
     CannotReload(String),
     #[error(
+        "version {0} would delete the unread messages of protected consumer groups. Release each \
+         group first, with `quorumlog group update GROUP keep.unread=`"
+    )]
+    EndsProtection(String),
+    #[error(
         "the id of {0} belongs or belonged to another machine. Give the new machine an unused id"
     )]
     ReusedId(String),

@@ -34,6 +34,7 @@ pub(super) fn plan(
     let mut phases: [Vec<Step>; PHASES] = Default::default();
     for (group, survey) in surveys.iter().enumerate() {
         rules::check(survey, decisions)?;
+        rules::check_package(survey, package)?;
         let mut planner = Planner {
             group,
             survey,

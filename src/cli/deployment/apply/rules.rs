@@ -112,6 +112,20 @@ pub(super) fn check(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyE
     }
 }
 
+/// Fails if the group would lose a promise with the version `package`.
+pub(super) fn check_package(survey: &Survey, package: Option<&str>) -> Result<(), ApplyError> {
+    let members = survey.observed.report.iter().flat_map(|of| &of.members);
+    let mut reports = members.flat_map(|member| &member.report);
+    let ignores_protection =
+        |version: &&str| ["1.0.", "1.1."].iter().any(|old| version.starts_with(old));
+    match package.filter(ignores_protection) {
+        Some(version) if reports.any(|node| node.protection.groups > 0) => {
+            Err(ApplyError::EndsProtection(version.to_string()))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns whether the run only installs the files of a stopped group, as a recovery needs.
 fn is_offline(survey: &Survey, decisions: &Decisions) -> bool {
     decisions.no_start

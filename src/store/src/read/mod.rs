@@ -21,6 +21,7 @@ pub(super) mod rebuild;
 pub(super) mod run_builder;
 pub(super) mod stats;
 pub(super) mod trim;
+pub(super) mod unread;
 mod usage;
 
 use std::net::SocketAddrV4;

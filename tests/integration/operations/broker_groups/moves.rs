@@ -104,6 +104,17 @@ async fn a_priority_topic_keeps_its_type_and_its_factor_in_a_new_group() {
 }
 
 #[apply(simulated)]
+async fn a_protected_group_stays_protected_in_a_new_group() {
+    let site = Site::start(1).await;
+    site.create_topic("").await;
+    let settings = json!({"consumeBroadcastEnable": false, "attributes": {"+keep.unread": TOPIC}});
+    site.create_group("stopped", settings).await;
+    site.add(&site.context()).await.unwrap();
+    let group = json_of(&site.new, Frame::request(352).with("group", "stopped")).await;
+    assert_eq!(group["attributes"]["keep.unread"], TOPIC);
+}
+
+#[apply(simulated)]
 async fn the_settings_of_a_group_that_a_heartbeat_has_created_are_copied_or_reported() {
     let site = Site::start(1).await;
     site.create_topic("").await;

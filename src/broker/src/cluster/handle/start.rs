@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::freshness::{announce_readiness, watch_freshness};
 use super::leadership::LOST_AFTER;
 use crate::cluster::acks::Acks;
+use crate::cluster::backlog::Backlog;
 use crate::cluster::clock::Clock;
 use crate::cluster::consistency::barrier::Barrier;
 use crate::cluster::diagnosis::diagnose;
@@ -41,14 +42,16 @@ impl Cluster {
         let now_ms = Box::new(move || time.log_time_ms());
         let limits = Arc::new(Limits::new(&config.limits.values()));
         let stages = Arc::new(WriteStages::new(group.reader().timeline().clone()));
-        let observed = group.clone();
+        let backlog = Arc::new(Backlog::new(config.disk_reserve));
+        let (observed, held) = (group.clone(), backlog.clone());
         let stream = Stream::new(group.incarnation(), move |refusal, arrived| {
-            diagnose(&observed, refusal, arrived)
+            held.explain(diagnose(&observed, refusal, arrived))
         });
         let cluster = Cluster {
             proposer: Proposer::new(group.clone(), now_ms, policy, stages.clone(), tasks),
             stages,
             acks,
+            backlog,
             stats: Arc::default(),
             downtime: Arc::new(Downtime::new(group.env().clock.clone())),
             names,

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Cluster;
+use crate::cluster::backlog::{Extent, advanced_group};
 use crate::cluster::request::{Request, SMALL_WRITE_BYTES};
 use crate::cluster::stream::OpenWrite;
 
@@ -48,6 +49,44 @@ impl Cluster {
             Ok(())
         } else {
             Err(LogRefusal::NotReady)
+        }
+    }
+
+    /// Like [`Cluster::gate`] for the write of `request`. Returns the class in which the write may
+    /// be proposed. That class is lower than `write_kind` if a protected group drains a full disk.
+    pub(in crate::cluster) fn gate_for(
+        &self,
+        write_kind: WriteKind,
+        request: &ClientRequest,
+    ) -> Result<WriteKind, LogRefusal> {
+        match self.gate(write_kind) {
+            Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) if self.drains(request) => {
+                self.gate(WriteKind::Reclaim).map(|()| WriteKind::Reclaim)
+            }
+            gate => gate.map(|()| write_kind),
+        }
+    }
+
+    fn drains(&self, request: &ClientRequest) -> bool {
+        advanced_group(request).is_some_and(|group| self.store.is_protected(group)) && {
+            let log = Extent {
+                trimmed: self.store.trimmed(),
+                end: self.store.applied_term_and_end().1,
+            };
+            self.backlog.admits(log, self.group.disk_free())
+        }
+    }
+
+    /// Checks that the disks have space for a write of this kind. Other obstacles are left to the
+    /// proposer, which returns the write for the next leader.
+    pub(crate) fn check_space(&self, write_kind: WriteKind) -> Result<(), Refusal> {
+        match self.group.gate(write_kind) {
+            Err(
+                full @ (LogRefusal::DiskFull { .. }
+                | LogRefusal::ReplicasFull
+                | LogRefusal::WitnessFull),
+            ) => Err(full.into()),
+            _ => Ok(()),
         }
     }
 

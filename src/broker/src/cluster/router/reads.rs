@@ -180,12 +180,13 @@ impl<N: Send + Sync> Router<N> {
     }
 
     /// Checks that this node can serve a request with `placement` as the leader.
-    fn gate(&self, placement: Placement) -> Result<(), LogRefusal> {
+    fn gate(&self, placement: Placement, request: &Request) -> Result<(), LogRefusal> {
+        let cluster = &self.cluster;
         match placement {
-            Placement::Leader => self.cluster.gate(WriteKind::State),
+            Placement::Leader => cluster.gate_for(WriteKind::State, &request.body).map(drop),
             // Fault injection: serves reads that require the lease from possibly stale state.
             _ if sabotage::on(Sabotage::FollowerReads) => Ok(()),
-            _ => self.cluster.group.lease_read(),
+            _ => cluster.group.lease_read(),
         }
     }
 
@@ -235,7 +236,7 @@ impl<N: Send + Sync> PendingRead<N> {
 
     async fn read(&mut self) -> Served {
         loop {
-            let mut gate = self.router.gate(self.endpoint.placement());
+            let mut gate = self.router.gate(self.endpoint.placement(), &self.request);
             // An action can respond from the state, without an entry.
             if self.endpoint.is_action() {
                 gate = gate.and(self.router.cluster.group.lease_read());
@@ -307,7 +308,8 @@ impl<N: Send + Sync> PendingRead<N> {
             () = caller_gone(request, &mut self.reply_to) => return Some(Served::ClientGone),
         };
         let placement = endpoint.placement();
-        let is_fresh = || endpoint.is_action() || (was_fresh && router.gate(placement).is_ok());
+        let is_fresh =
+            || endpoint.is_action() || (was_fresh && router.gate(placement, request).is_ok());
         let lacks_item = matches!(outcome, Err(Refusal::NotHere(_)));
         match after_read(placement, self.attempt.is_forwarded, lacks_item, is_fresh) {
             AfterRead::Respond => Some(Served::Here(outcome)),
@@ -367,7 +369,11 @@ impl<N: Send + Sync> PendingRead<N> {
                 return Some(Served::Here(Err(self.router.no_leader())));
             }
             wait_for_change(&mut view, RETRY_INTERVAL).await;
-            if self.router.gate(self.endpoint.placement()).is_ok() {
+            if self
+                .router
+                .gate(self.endpoint.placement(), &self.request)
+                .is_ok()
+            {
                 return None;
             }
         }

@@ -21,7 +21,7 @@ use quorumlog_api::limits::{Pacer, Permit};
 use quorumlog_api::{AckStatus, ClientRequest, Outcome, REPLY_WITHIN, Refusal, RequestKind};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::tasks::detach;
-use quorumlog_raft::{NodeId, WriteKind};
+use quorumlog_raft::{NodeId, Refusal as LogRefusal, WriteKind};
 use quorumlog_store::{Command, CommandOutcome, Numbered, WriteOutcome};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -58,6 +58,8 @@ struct WriteAttempt<N: 'static> {
     finish: Finish<N>,
     request: Arc<Request>,
     origin: CopyOrigin,
+    /// Whether the write is admitted only because a protected group drains a full disk.
+    is_draining: bool,
     /// A large write's share of the write queue.
     _permit: Option<Permit>,
     /// Whether all proposed writes had been applied before the handler ran. It is set only for a
@@ -81,7 +83,8 @@ impl<N: Send + Sync> Router<N> {
         let cluster = &self.cluster;
         let id = open.pass.session;
         let replaces = open.replaces;
-        if let Admission::Wait(stall) = self.admission(WriteKind::Reclaim, from == cluster.node()) {
+        let gate = cluster.gate(WriteKind::Reclaim);
+        if let Admission::Wait(stall) = self.admission(gate, from == cluster.node()) {
             return Err(stall);
         }
         if replaces != Some(id) && cluster.store.session_of(from) == replaces {
@@ -109,8 +112,7 @@ impl<N: Send + Sync> Router<N> {
         })
     }
 
-    fn admission(&self, write_kind: WriteKind, is_local: bool) -> Admission {
-        let gate = self.cluster.gate(write_kind);
+    fn admission(&self, gate: Result<(), LogRefusal>, is_local: bool) -> Admission {
         admit_write(gate, is_local, self.cluster.write_hold, || self.no_leader())
     }
 
@@ -132,7 +134,9 @@ impl<N: Send + Sync> Router<N> {
         // overtake the validated offset of an earlier pull, which would then overwrite the commit.
         let is_commit = endpoint.kind == RequestKind::CommitOffset;
         let _in_order = is_commit.then(|| self.committing_offset.lock());
+        let gate = self.cluster.gate_for(kind, &request.body);
         let attempt = WriteAttempt {
+            is_draining: gate.as_ref().is_ok_and(|admitted| *admitted < kind),
             router: self.clone(),
             endpoint,
             finish,
@@ -143,7 +147,7 @@ impl<N: Send + Sync> Router<N> {
             fallback: None,
             rests_until: None,
         };
-        let admitted = match self.admission(kind, is_local) {
+        let admitted = match self.admission(gate.map(drop), is_local) {
             Admission::Wait(stall) => return attempt.give_back(Some(stall), Some(pass)),
             _ if pass.is_broken => return attempt.give_back(None, None),
             Admission::Refuse(refusal) => Err(refusal),
@@ -230,6 +234,10 @@ impl<N: Send + Sync> WriteAttempt<N> {
             Err(refusal) => Err(Err(refusal)),
         };
         let write = match checked {
+            Ok(write) if self.is_draining => Write {
+                kind: WriteKind::Reclaim,
+                ..write
+            },
             Ok(write) => write,
             // An earlier copy of a retry may be committed, which would make a refusal false. Only
             // apply knows, so an empty write with the same number takes the place of this one.

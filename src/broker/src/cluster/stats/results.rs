@@ -46,9 +46,12 @@ impl SendResult {
             },
             Ok(_) => SendResult::Ok,
             Err(Refusal::NoQuorum(_) | Refusal::NotLeader { .. }) => SendResult::TooFewReplicas,
-            Err(Refusal::DiskFull { .. } | Refusal::ReplicasFull | Refusal::WitnessFull) => {
-                SendResult::DiskFull
-            }
+            Err(
+                Refusal::DiskFull { .. }
+                | Refusal::ReplicasFull
+                | Refusal::WitnessFull
+                | Refusal::Held { .. },
+            ) => SendResult::DiskFull,
             Err(Refusal::Busy(_) | Refusal::Unavailable(_)) => SendResult::Busy,
             Err(Refusal::Invalid { .. } | Refusal::NotHere(_) | Refusal::TooLarge { .. }) => {
                 SendResult::Invalid

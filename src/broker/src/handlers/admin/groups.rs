@@ -7,26 +7,28 @@ mod resend_rules;
 
 use std::collections::BTreeMap;
 
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, ClientResponse, Outcome, Refusal, RequestKind};
 use quorumlog_protocol::attributes::Scope;
 use quorumlog_protocol::body::from_json;
 use quorumlog_protocol::body::groups::{GroupSettings, group_table};
 use quorumlog_protocol::body::json;
-use quorumlog_protocol::codes::response;
+use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
 use quorumlog_protocol::names;
 use quorumlog_protocol::names::QUEUES_MAX;
 use quorumlog_protocol::pop::{RequestMode, SetRequestMode};
-use quorumlog_store::{Command, SubscriptionGroupConfig};
+use quorumlog_raft::WriteKind;
+use quorumlog_store::{Command, SubscriptionGroupConfig, WriteOutcome};
 use serde_json::json;
 
 use super::Admin;
 use super::topics::requested_page;
-use crate::cluster::endpoint::{Endpoint, Prepared, admin};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::handlers::context::attributes::{check_deletion, check_value};
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::handlers::retention::protection;
 
 /// Maximum size in bytes of a consumer group's settings as JSON. Every pull copies them.
 const SETTINGS_BYTES_MAX: usize = 4 * 1024;
@@ -34,8 +36,21 @@ const DEFAULT_RETRY_POLICY: &str = r#"{"type":"CUSTOMIZED"}"#;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(SET_MESSAGE_REQUEST_MODE => write set_request_mode, Admin(set_request_mode)),
-    admin!(UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => write update, Admin(put_group)),
-    admin!(DELETE_SUBSCRIPTIONGROUP => write delete, Admin(delete_group)),
+    // Both requests can release a protected group, which must work on a full disk.
+    Endpoint::write(
+        RequestKind::Admin(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP),
+        WriteKind::Reclaim,
+        Audience::Admin(needs::put_group),
+        &update,
+        &updated,
+    ),
+    Endpoint::write(
+        RequestKind::Admin(code::DELETE_SUBSCRIPTIONGROUP),
+        WriteKind::Reclaim,
+        Audience::Admin(needs::delete_group),
+        &delete,
+        &done,
+    ),
     admin!(GET_ALL_SUBSCRIPTIONGROUP_CONFIG => read all_groups, Observer(list_groups), StaleRead)
         .expensive(),
     admin!(GET_ALL_MESSAGE_REQUEST_MODE => read all_request_modes,
@@ -63,13 +78,25 @@ fn update(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
         .and_then(|name| node.store.group(name));
     let attributes = before.map(|group| group.attributes).unwrap_or_default();
     let changes = asked.attributes.clone().unwrap_or_default();
-    let mut group = requested_group(asked, attributes)?;
+    let group = requested_group(asked, attributes)?;
     // An earlier update may be queued, so apply merges the attributes.
-    group.attributes = changes;
-    node.creation(request, Command::PutGroup(group))
+    let command = Command::PutGroup(SubscriptionGroupConfig {
+        attributes: changes,
+        ..group.clone()
+    });
+    let write = node.creation(request, command)?;
+    protection::admit(&node.retention, &group.name, Some(&group), write).map(Prepared::Write)
 }
 
-fn delete(_: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn updated(node: &Admin, request: &Request, _: WriteOutcome) -> Outcome {
+    let asked = GroupSettings::parse(&request.frame().body).ok();
+    if let Some(group) = asked.and_then(|asked| asked.group_name) {
+        protection::confirm(&node.store, &group)?;
+    }
+    Ok(ClientResponse::Done)
+}
+
+fn delete(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let ext = &request.frame().header.ext;
     let name = ext.required("groupName")?.to_string();
     names::check_group(&name).map_err(invalid)?;
@@ -78,7 +105,11 @@ fn delete(_: &Admin, request: &Request) -> Result<Prepared, Refusal> {
         .bool("cleanOffset")?
         .or(ext.bool("removeOffset")?)
         .unwrap_or(false);
-    Ok(Command::DeleteGroup { name, with_offsets }.into())
+    let command = Command::DeleteGroup {
+        name: name.clone(),
+        with_offsets,
+    };
+    protection::admit(&node.retention, &name, None, command.into()).map(Prepared::Write)
 }
 
 fn one_group(node: &Admin, request: &Request) -> Result<Reply, Refusal> {

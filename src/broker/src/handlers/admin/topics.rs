@@ -58,9 +58,12 @@ fn create(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let topic = supported_topic(node, &asked)?;
     #[cfg(feature = "testing")]
     if labels_topics(node) {
-        return node.creation(request, Command::PutLabeledTopic(topic, "admin".into()));
+        return node
+            .creation(request, Command::PutLabeledTopic(topic, "admin".into()))
+            .map(Prepared::Write);
     }
     node.creation(request, Command::PutTopic(topic))
+        .map(Prepared::Write)
 }
 
 /// Returns whether the group has the test level, at which a topic gets a label.
@@ -102,10 +105,8 @@ fn create_all(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
         };
         supported_topic(node, &asked)
     });
-    node.creation(
-        request,
-        Command::PutTopics(topics.collect::<Result<_, _>>()?),
-    )
+    let command = Command::PutTopics(topics.collect::<Result<_, _>>()?);
+    node.creation(request, command).map(Prepared::Write)
 }
 
 fn system_topics(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
@@ -178,7 +179,7 @@ fn supported_topic(node: &Admin, asked: &CreateTopic<'_>) -> Result<TopicConfig,
         .is_some_and(|topic| attributes::is_priority(&topic.attributes));
     let topic = requested_topic(asked, before, &node.config)?;
     if !was_priority && attributes::is_priority(&merge_topic_attributes("", &topic.attributes)) {
-        support::require_priority_topics(node)?;
+        support::require(node, support::Capability::PriorityTopics)?;
     }
     Ok(topic)
 }

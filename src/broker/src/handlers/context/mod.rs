@@ -3,6 +3,7 @@
 pub(crate) mod attributes;
 pub(super) mod disk_reads;
 pub(super) mod errors;
+mod headroom;
 pub(super) mod key_search;
 pub(crate) mod long_poll;
 mod node;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quorumlog_api::limits::{Charge, Resource, ResponseMemory};
 use quorumlog_api::{Caller, Cause, REPLY_WITHIN, Refusal};
 use quorumlog_config::Config;
@@ -14,19 +14,20 @@ use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::message::{Record, property};
 use quorumlog_protocol::names;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
-use quorumlog_raft::{NodeId, Role};
+use quorumlog_raft::{NodeId, Role, WriteKind};
+use quorumlog_store::space::BYTES_PER_MESSAGE;
 use quorumlog_store::{Command, Store, SubscriptionGroupConfig, TopicConfig};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::disk_reads::{DiskReads, ReadClass};
+use super::headroom::Headroom;
 use super::long_poll::LongPolls;
 use super::queue_limit;
 use super::traffic::Traffic;
 use crate::cluster::Cluster;
-use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::Request;
-use crate::cluster::write::Write;
+use crate::cluster::write::{Messages, Write};
 
 /// The time after a start or a partition until every client has sent this node a heartbeat. Clients
 /// refresh routes every 30 s and send heartbeats every 30 s.
@@ -73,6 +74,7 @@ pub struct Context {
     pub(crate) traffic: Arc<Traffic>,
     /// The time at which disk usage last forced this node to delete messages.
     pub(crate) forced_deletion: RwLock<Option<Instant>>,
+    headroom: Mutex<Headroom>,
     /// The turns for reading the timestamp that gives a replica's lag.
     pub(crate) lag_reads: Arc<Semaphore>,
     /// The start time of this node, in ms since the Unix epoch.
@@ -93,6 +95,7 @@ impl Context {
             ),
             traffic: Arc::default(),
             forced_deletion: RwLock::default(),
+            headroom: Mutex::default(),
             boot_ms,
             started: Instant::now(),
             store: cluster.store.clone(),
@@ -295,6 +298,32 @@ impl Context {
         Ok(charge.transpose()?)
     }
 
+    /// Returns the disk space class for the copy of a message that `group` has failed to consume.
+    ///
+    /// # Errors
+    ///
+    /// Fails if full disks refuse sends, and the copy does not fit into the headroom.
+    pub(crate) fn claim_space(&self, group: &str, copy: &Messages) -> Result<WriteKind, Refusal> {
+        let full = match self.cluster.check_space(WriteKind::Messages) {
+            Ok(()) => return Ok(WriteKind::Messages),
+            Err(Refusal::WitnessFull) => return Err(Refusal::WitnessFull),
+            Err(full) => full,
+        };
+        self.cluster.check_space(WriteKind::State)?;
+        let lengths = copy.records().map(|record| record.encoded_len() as u64);
+        let bytes = lengths.sum::<u64>() + BYTES_PER_MESSAGE;
+        let reserve = self.config.disk_reserve;
+        let mut free = self.cluster.group.disk_free();
+        if self.store.is_protected(group) {
+            free = free.saturating_add(reserve / 4);
+        }
+        let fits = self
+            .headroom
+            .lock()
+            .admit(bytes, free, reserve, Instant::now());
+        fits.then_some(WriteKind::State).ok_or(full)
+    }
+
     /// Like [`Context::charge`], for a write that stores a group's offsets in `queues`.
     pub(crate) fn charge_offsets(
         &self,
@@ -373,11 +402,7 @@ impl Context {
     }
 
     /// Returns the write of an admin request that may create topics, queues or groups.
-    pub(crate) fn creation(
-        &self,
-        request: &Request,
-        command: Command,
-    ) -> Result<Prepared, Refusal> {
+    pub(crate) fn creation(&self, request: &Request, command: Command) -> Result<Write, Refusal> {
         let commands = std::slice::from_ref(&command);
         let mut charges = self.charge_creations(request, commands)?;
         charges.extend(queue_limit::charge(
@@ -385,10 +410,10 @@ impl Context {
             request.caller.owner(),
             commands,
         )?);
-        Ok(Prepared::Write(Write {
+        Ok(Write {
             guards: vec![Box::new(charges)],
             ..command.into()
-        }))
+        })
     }
 
     /// Returns a consumer group's settings, or the defaults if the group may be created

@@ -468,7 +468,7 @@ impl<'a> Plan<'a> {
             let behind = store.bytes_behind(topic, queue, min).unwrap_or(0);
             let is_young =
                 store.is_untrimmed(topic, queue) && behind <= recent_bytes(&self.node.config);
-            let takes_all = start_at_first || is_young;
+            let takes_all = start_at_first || is_young || store.keeps_unread(group, topic);
             (queue, if takes_all { min } else { min.max(end - 1) })
         };
         let offsets: Vec<_> = new.map(first_offset).collect();

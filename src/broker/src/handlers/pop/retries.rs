@@ -34,7 +34,7 @@ use crate::handlers::context::{Proposing, key_search};
 use crate::handlers::pending::delivery::{self, PIPELINE, POLL_INTERVAL};
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] =
-    &[client!(DeadLetter => write async dead_letter, Messages, dead_lettered)];
+    &[client!(DeadLetter => write async dead_letter, State, dead_lettered)];
 
 /// Minimum time between two warnings about groups that have too many messages in flight.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -93,12 +93,14 @@ fn warn_about_full_groups(node: &Pops) -> bool {
 /// Returns `true` if more messages may be due. A queue that cannot be read does not stop the rest.
 async fn round(node: &Proposing<Pops>) -> Result<bool, Refusal> {
     let has_space = node.cluster.accepts(WriteKind::Messages);
+    let has_headroom = node.cluster.accepts(WriteKind::State);
     let (mut batch, mut more, mut evicts, mut failed) = (Batch::default(), false, false, None);
     let now_ms = node.log_time_ms();
     for mut due in node.store.due_retries(now_ms, PIPELINE.messages_max) {
-        // On a full disk, only the copies that let retention free space are written.
+        // On a full disk, only the copies that retention waits for are written.
+        let may_copy = has_space || (has_headroom && node.store.is_protected(&due.group));
         due.messages
-            .retain(|(_, delivery)| has_space || is_evicted(*delivery));
+            .retain(|(_, delivery)| may_copy || is_evicted(*delivery));
         if due.messages.is_empty() {
             continue;
         }
@@ -200,7 +202,18 @@ async fn dead_letter(
         .await?
         .and_then(|mut messages| messages.pop());
     let write = message.and_then(|message| requeue(node, &group, &message, Some(failed)));
-    write.map(Prepared::Write).ok_or_else(not_requeued)
+    let write = write.ok_or_else(not_requeued)?;
+    with_space(node, &popped.group, write).map(Prepared::Write)
+}
+
+/// Claims the disk space for the copy that `write` stores, unless a trim has planned that space.
+fn with_space(node: &Pops, group: &str, mut write: Write) -> Result<Write, Refusal> {
+    if let Change::Requeue(_, copy) | Change::Messages(copy) = &write.change
+        && write.kind == WriteKind::Messages
+    {
+        write.kind = node.claim_space(group, copy)?;
+    }
+    Ok(write)
 }
 
 /// Copies a message whose delivery has already ended to the dead-letter topic, unless it is there.
@@ -232,10 +245,11 @@ async fn late_dead_letter(node: &Pops, popped: &AckRequest) -> Result<Prepared, 
     let mut copy = Messages::copy_of(&message, &dlq, 0, properties, node.wall_time_ms());
     copy.common.prepared_transaction_offset = 0;
     let topic = TopicConfig::plain(&dlq, 1, PERM_READ_WRITE);
-    Ok(Prepared::Write(Write {
+    let write = Write {
         first: vec![Command::EnsureTopic(topic)],
         ..Change::Messages(copy).into()
-    }))
+    };
+    with_space(node, &popped.group, write).map(Prepared::Write)
 }
 
 /// Returns whether a query finds a dead letter of `record`. A failed query costs a duplicate.
@@ -284,8 +298,9 @@ impl Batch {
         let group = group.unwrap_or_else(|| SubscriptionGroupConfig::new(&due.group));
         let before = self.writes.len();
         for (message, (_, delivery)) in messages.iter().zip(&due.messages) {
+            let write = requeue(node, &group, message, *delivery);
             self.writes
-                .extend(requeue(node, &group, message, *delivery));
+                .extend(write.and_then(|write| with_space(node, &group.name, write).ok()));
             self.bytes += message.len();
         }
         self.writes.len() - before

@@ -1,6 +1,5 @@
 //! Handlers that store messages.
 
-mod headroom;
 mod priority;
 mod reply;
 mod send;

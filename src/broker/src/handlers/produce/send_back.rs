@@ -7,10 +7,7 @@ use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::message::{Properties, Record, offset_message_id, property, push_property};
 use quorumlog_protocol::names;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
-use quorumlog_raft::{Refusal as LogRefusal, WriteKind};
-use quorumlog_store::space::BYTES_PER_MESSAGE;
 use quorumlog_store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
-use tokio::time::Instant;
 
 use super::Produce;
 use super::send::{admit, ensure_dlq};
@@ -105,40 +102,13 @@ async fn prepare(
     );
     messages.common.reconsume_times = record.reconsume_times().saturating_add(1);
     messages.common.prepared_transaction_offset = 0;
-    let bytes = messages
-        .records()
-        .map(|copy| copy.encoded_len() as u64)
-        .sum();
+    let kind = node.claim_space(&back.group, &messages)?;
     let write = admit(node, request, ensure, messages)?;
     Ok(Prepared::Write(Write {
-        kind: claim_space(node, bytes)?,
+        kind,
         on_stored,
         ..write
     }))
-}
-
-/// Returns the disk space class for a record of `bytes` bytes. While full disks refuse sends, the
-/// record needs headroom.
-fn claim_space(node: &Produce, bytes: u64) -> Result<WriteKind, Refusal> {
-    let group = &node.cluster.group;
-    let fits = || {
-        let stored = bytes + BYTES_PER_MESSAGE;
-        let mut headroom = node.headroom.lock();
-        headroom.admit(
-            stored,
-            group.disk_free(),
-            node.config.disk_reserve,
-            Instant::now(),
-        )
-    };
-    match group.gate(WriteKind::Messages) {
-        Err(full @ (LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull)) => {
-            fits().then_some(WriteKind::State).ok_or(full.into())
-        }
-        Err(full @ LogRefusal::WitnessFull) => Err(full.into()),
-        // After a loss of leadership, the proposer returns the write for the next leader.
-        _ => Ok(WriteKind::Messages),
-    }
 }
 
 async fn look_up(node: &Produce, request: &Request, offset: i64) -> Result<Bytes, Refusal> {

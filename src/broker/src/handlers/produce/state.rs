@@ -3,9 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use parking_lot::Mutex;
-
-use super::headroom::Headroom;
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::pending::Pending;
@@ -16,7 +13,6 @@ pub(crate) struct Produce {
     pub(super) pending: Arc<Pending>,
     /// The round-robin counter for sends that let the broker choose the queue.
     pub(super) round_robin: AtomicU32,
-    pub(super) headroom: Mutex<Headroom>,
 }
 
 impl_feature!(Produce);
@@ -25,7 +21,6 @@ impl Produce {
     pub fn new(context: Arc<Context>, clients: Arc<Clients>, pending: Arc<Pending>) -> Self {
         Produce {
             round_robin: AtomicU32::new(0),
-            headroom: Mutex::default(),
             context,
             clients,
             pending,

@@ -112,6 +112,13 @@ fn contents(store: &Store, topic: &str, queue: i32) -> Contents {
 fn local_offset(node: &Pulls, args: &QueryOffsetRequest) -> KnownOffset {
     let (store, topic, queue) = (&node.store, &args.topic, args.queue);
     let stored = store.consumer_offset(&args.group, topic, queue);
+    // A client would otherwise skip the messages that retention has kept for it.
+    let first = || {
+        store
+            .queue_bounds(topic, queue)
+            .map_or(0, |(first, _)| first)
+    };
+    let stored = stored.or_else(|| store.keeps_unread(&args.group, topic).then(first));
     let contents = contents(store, topic, queue);
     known_offset(
         stored,

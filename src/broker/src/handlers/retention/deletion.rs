@@ -2,12 +2,13 @@
 //!
 //! The leader records its decision as a trim entry, so that every replica drops the same messages.
 //! The store applies the entry, and each node then deletes its own segment files. Pending messages
-//! are never deleted: `copy_forward` first copies them to the end of the log.
+//! are never deleted: `copy_forward` first copies them to the end of the log. A trim also stops
+//! before the unread messages of a protected consumer group.
 
 use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, REPLY_WITHIN, Refusal};
 use quorumlog_config::RetentionConfig;
 use quorumlog_raft::{Position, Refusal as LogRefusal, WriteKind};
 use quorumlog_store::{Command, Store, StoreError};
@@ -15,8 +16,10 @@ use tokio::time::{Instant, sleep};
 
 use super::Retention;
 use super::effect::is_purged;
+use super::fence::Ticket;
 use super::limits::CommonLimits;
 use crate::cluster::endpoint::Prepared;
+use crate::cluster::write::Write;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::copy_forward::{self, Candidates, Planner};
@@ -31,6 +34,8 @@ const HELD_BY_PENDING: &str = "pending messages fill more than half of the oldes
 const HELD_BY_POPPED: &str = "the disk has no room for copies of the POP messages in flight in \
                               the oldest segment. Acknowledge them, delete their groups with \
                               their offsets, or free disk space";
+const HELD_BY_UNREAD: &str = "a protected consumer group has unread messages in the oldest \
+                              segment. `quorumlog status` names the group";
 /// The maximum number of losses that one round logs.
 const LOGGED_LOSSES_MAX: usize = 20;
 /// A trim that deletes nothing.
@@ -165,7 +170,13 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
             forced
         };
     let before = node.store.trimmed();
-    let progress = delete_up_to(node, planner, forced, wanted).await;
+    let target = Target::sparing_unread(node, wanted).await?;
+    let progress = match delete_up_to(node, planner, forced, target).await {
+        Ok(Progress::Complete) if wanted > before && node.store.trimmed() == before => {
+            Ok(Progress::HeldBack(HELD_BY_UNREAD))
+        }
+        progress => progress,
+    };
     if is_requested && (progress == Ok(Progress::Partial) || unreported.is_some()) {
         node.expiry_requested.store(true, Ordering::Relaxed);
     }
@@ -191,14 +202,41 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     }
 }
 
-/// Deletes segments up to position `wanted`, as far as one round of copies permits. The segments up
+/// The position up to which a round deletes.
+#[derive(Clone, Copy)]
+struct Target {
+    position: Position,
+    /// The protections that `position` respects.
+    ticket: Ticket,
+}
+
+impl Target {
+    /// Lowers `wanted`, which must not exceed the sealed segments, to spare the protected groups.
+    async fn sparing_unread(node: &Retention, wanted: Position) -> Result<Target, Refusal> {
+        let ticket = node.fence.ticket(term(node));
+        let mut position = wanted;
+        if wanted > node.store.trimmed() {
+            let limit =
+                node.blocking(move |store| store.trim_limit(wanted, &store.unread_floors()));
+            position = limit.await?.map_err(unreadable)?;
+        }
+        Ok(Target { position, ticket })
+    }
+}
+
+fn term(node: &Retention) -> u64 {
+    node.cluster.group.view().borrow().term
+}
+
+/// Deletes segments up to `target`, as far as one round of copies permits. The segments up
 /// to position `forced` are deleted even if that frees little space.
 async fn delete_up_to(
     node: &Proposing<Retention>,
     planner: &mut Planner,
     forced: Position,
-    wanted: Position,
+    target: Target,
 ) -> Result<Progress, Refusal> {
+    let wanted = target.position;
     // The disk reserve holds only one round of copies, so the previous round must free its space.
     let lacks_space = || !node.cluster.accepts(WriteKind::Messages) && !is_purged(node);
     let room = if lacks_space() {
@@ -207,7 +245,9 @@ async fn delete_up_to(
         Room::of(node)
     };
     let previous = node.store.trimmed();
-    let is_held = trim(node, wanted, room).await?;
+    let Some(is_held) = trim(node, target, room).await? else {
+        return Ok(Progress::Partial);
+    };
     let start = node.store.trimmed();
     if start >= wanted {
         return Ok(Progress::Complete);
@@ -233,7 +273,7 @@ async fn delete_up_to(
     };
     copy_forward::copy_before(node, before).await?;
     // The measurement of free space does not include these copies yet.
-    trim(node, wanted, Room::NONE).await?;
+    trim(node, target, Room::NONE).await?;
     Ok(Progress::Partial)
 }
 
@@ -273,11 +313,25 @@ async fn trim_command(
     planned.await?.map_err(unreadable)
 }
 
-/// Proposes the trim of [`trim_command`]. Returns whether `room` holds back a segment.
-async fn trim(node: &Proposing<Retention>, wanted: Position, room: Room) -> Result<bool, Refusal> {
-    let (command, is_held) = trim_command(node, wanted, room).await?;
-    delivery::deliver(node, Vec::from_iter(command.map(Into::into))).await?;
-    Ok(is_held)
+/// Proposes the trim of [`trim_command`]. Returns whether `room` holds back a segment, or `None` if
+/// `target` is outdated.
+async fn trim(
+    node: &Proposing<Retention>,
+    target: Target,
+    room: Room,
+) -> Result<Option<bool>, Refusal> {
+    let (command, is_held) = trim_command(node, target.position, room).await?;
+    if let Some(command) = command {
+        let Some(guard) = node.fence.admit_trim(target.ticket, term(node)) else {
+            return Ok(None);
+        };
+        let queued = node
+            .proposer
+            .command(Instant::now() + REPLY_WITHIN, &command);
+        drop(guard);
+        queued.await?;
+    }
+    Ok(Some(is_held))
 }
 
 /// The disk space in bytes for the copies of the POP messages in flight that a trim evicts.
@@ -340,9 +394,16 @@ pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Refusal
             None => Cause::Failed.refusal(differs()),
         });
     }
-    let (command, _) = trim_command(node, expired(node, &keys).await?, Room::NONE).await?;
+    let target = Target::sparing_unread(node, expired(node, &keys).await?).await?;
+    let (command, _) = trim_command(node, target.position, Room::NONE).await?;
+    let busy = || Refusal::Busy("a protected consumer group is being changed: retry".into());
+    let guard = node.fence.admit_trim(target.ticket, term(node));
+    let guards = vec![guard.ok_or_else(busy)?];
     node.expiry_requested.store(true, Ordering::Relaxed);
-    Ok(command.unwrap_or(NO_TRIM).into())
+    Ok(Prepared::Write(Write {
+        guards,
+        ..command.unwrap_or(NO_TRIM).into()
+    }))
 }
 
 #[cfg(test)]

@@ -2,7 +2,9 @@
 
 pub(super) mod deletion;
 pub(super) mod effect;
+mod fence;
 pub(super) mod limits;
+pub(super) mod protection;
 mod recount;
 mod state;
 
@@ -17,5 +19,6 @@ pub(super) fn start_tasks(node: Proposing<Retention>, tasks: &Tasks) {
     let poller = node.clone();
     let poll = async move { poller.voter_limits.poll(&poller).await };
     tasks.spawn("request retention limits", poll);
+    tasks.spawn("watch protected groups", protection::watch(node.clone()));
     tasks.spawn("delete old messages", deletion::run(node));
 }

@@ -3,8 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use parking_lot::RwLock;
+
 use super::effect::{DeletionEffect, EffectWatch};
+use super::fence::Fence;
 use super::limits::VoterLimits;
+use super::protection::ProtectionReport;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::pending::Pending;
 
@@ -15,6 +19,8 @@ pub(crate) struct Retention {
     pub(super) expiry_requested: AtomicBool,
     pub(super) voter_limits: VoterLimits,
     pub(super) effect: EffectWatch,
+    pub(super) fence: Fence,
+    pub(super) protection: RwLock<ProtectionReport>,
 }
 
 impl_feature!(Retention);
@@ -25,9 +31,16 @@ impl Retention {
             expiry_requested: AtomicBool::new(false),
             voter_limits: VoterLimits::new(),
             effect: EffectWatch::load(&context),
+            fence: Fence::default(),
+            protection: RwLock::default(),
             context,
             pending,
         }
+    }
+
+    /// Returns the latest findings about the protected consumer groups.
+    pub fn protection_report(&self) -> ProtectionReport {
+        self.protection.read().clone()
     }
 
     /// Returns whether a forced deletion would free space on this node's disk.

@@ -14,6 +14,7 @@ use crate::cluster::stats::downtime::Outages;
 use crate::cluster::stats::results::FailedSends;
 pub use crate::handlers::retention::effect::DeletionEffect;
 pub use crate::handlers::retention::limits::RetentionLimits;
+pub use crate::handlers::retention::protection::ProtectionReport;
 
 /// The extension field that requests a report. Its value is `node` or `group`.
 pub const FIELD: &str = "report";
@@ -77,6 +78,8 @@ pub struct NodeReport {
     pub deletes_forcibly: bool,
     /// Whether a forced deletion would free space on the node's disk.
     pub deletion_effect: DeletionEffect,
+    /// The findings about the consumer groups that keep their unread messages.
+    pub protection: ProtectionReport,
     /// Findings that need attention, but do not affect the group's health.
     pub warnings: Vec<String>,
     /// The position of the oldest retained log entry.

@@ -113,6 +113,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
         dead_letter_groups: dead_letters.len() as u64,
         deletes_forcibly: warnings::deletes_forcibly(node),
         deletion_effect: node.retention.deletion_effect(),
+        protection: node.retention.protection_report(),
         messages_in: node.store.stored_total().count.messages,
         messages_out: node.traffic.served_total().messages,
         refused: cluster.stats.send_results.failures(),
@@ -326,9 +327,9 @@ fn refusal(node: &Context) -> Option<Reason> {
         }
         Err(Refusal::NoQuorum(detail)) => Some(reasons::too_few_replicas(detail)),
         Err(Refusal::WitnessFull) => Some(reasons::blocked_by_witness()),
-        Err(full @ (Refusal::DiskFull { .. } | Refusal::ReplicasFull)) => {
-            Some(reasons::no_space(full.to_string()))
-        }
+        Err(full @ (Refusal::DiskFull { .. } | Refusal::ReplicasFull)) => Some(reasons::no_space(
+            node.cluster.backlog.explain(full).to_string(),
+        )),
         Err(refusal) => Some(reasons::other(refusal.to_string())),
         Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => {
             Some(reasons::read_only())

@@ -16,7 +16,10 @@ pub(super) fn of_refusal(refusal: Refusal) -> Status {
             "[REFUSED] in-sync replicas not enough:",
         ),
         Refusal::Unavailable(_) => (Code::HaNotAvailable, "[REFUSED]"),
-        Refusal::DiskFull { .. } | Refusal::ReplicasFull | Refusal::WitnessFull => (
+        Refusal::DiskFull { .. }
+        | Refusal::ReplicasFull
+        | Refusal::WitnessFull
+        | Refusal::Held { .. } => (
             Code::InternalServerError,
             "[REFUSED] service not available now:",
         ),

@@ -125,7 +125,10 @@ impl Encoder {
                 response::SYSTEM_ERROR,
                 "[REFUSED] in-sync replicas not enough:",
             ),
-            Refusal::DiskFull { .. } | Refusal::ReplicasFull | Refusal::WitnessFull => (
+            Refusal::DiskFull { .. }
+            | Refusal::ReplicasFull
+            | Refusal::WitnessFull
+            | Refusal::Held { .. } => (
                 response::SERVICE_NOT_AVAILABLE,
                 "[REFUSED] service not available now:",
             ),

@@ -109,6 +109,7 @@ impl Scraper {
         storage(&mut out, node, report);
         limits(&mut out, node, report);
         last_backup(&mut out, &node.config);
+        protection(&mut out, report);
         security(&mut out, &self.tls);
         self.messages_in(&mut out, node);
         self.messages_out(&mut out, node);
@@ -479,6 +480,15 @@ fn replicas(out: &mut Series, report: &NodeReport) {
         if let Some(seconds) = replica.lag_seconds {
             out.put("quorumlog_replica_lag_seconds", labels, seconds);
         }
+    }
+}
+
+fn protection(out: &mut Series, report: &NodeReport) {
+    let found = &report.protection;
+    let works = found.older_nodes.is_empty() && found.broadcasting.is_empty();
+    out.put("quorumlog_protection_incomplete", &[], (!works).into());
+    for group in found.holding.iter().filter(|_| report.leads()) {
+        out.put("quorumlog_log_held", &[("consumer_group", group)], 1.0);
     }
 }
 

@@ -223,6 +223,16 @@ fn the_drills_take_their_commands_from_the_description() {
 }
 
 #[test]
+fn a_return_to_a_version_without_protected_groups_needs_their_release() {
+    let mut site = Site::running();
+    site.model.package = Some("1.1.0".into());
+    site.model.protection.groups = 1;
+    site.assert_refused("", "keep.unread=");
+    site.model.protection.groups = 0;
+    site.apply("").unwrap();
+}
+
+#[test]
 fn the_old_version_is_restarted_but_never_reloaded() {
     let mut site = Site::running();
     site.model.package = Some(OLD_VERSION.into());

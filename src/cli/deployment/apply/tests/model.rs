@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use quorumlog_broker::client::ClientError;
 use quorumlog_broker::handlers::placement::rules::may_stop;
-use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
+use quorumlog_broker::handlers::status::health::{
+    GroupReport, Member, NodeReport, ProtectionReport,
+};
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
 use quorumlog_raft::{NodeName, Role};
@@ -48,6 +50,7 @@ pub struct Model {
     pub dead: BTreeSet<String>,
     pub locked_by_other: Option<String>,
     pub overrides: Values,
+    pub protection: ProtectionReport,
     /// The version of the description's package.
     pub package: Option<String>,
     /// The changes so far, such as `Restart 10.9.0.1`.
@@ -212,6 +215,7 @@ impl Model {
                 replicas: group.voters.keys().map(replica).collect(),
                 maintenance: group.maintenance.iter().map(since).collect(),
                 settings: process.settings.clone(),
+                protection: self.protection.clone(),
                 configured_peers: match process.version.as_deref() {
                     Some(OLD_VERSION) => BTreeSet::new(),
                     _ => process.config.group.names.values().cloned().collect(),

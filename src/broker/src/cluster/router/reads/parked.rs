@@ -126,7 +126,7 @@ impl<N: Send + Sync> PendingRead<N> {
             return None;
         }
         let is_same_leader = matches!(
-            router.gate(self.endpoint.placement()),
+            router.gate(self.endpoint.placement(), &self.request),
             Err(LogRefusal::NotLeader { leader: Some(now) }) if now == leader
         );
         if !is_same_leader {

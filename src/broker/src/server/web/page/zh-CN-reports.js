@@ -90,6 +90,9 @@ export default {
   one_way_dropped: "位点提交等单向请求被丢弃（启动以来共 {count} 个）：{detail}",
   unread_deleted: "过去一小时内，保留策略删除了未读消息。网页和日志中列出了相关消费组（docs/reference/retention.md#unread-messages）",
   deletion_frees_nothing: "磁盘接近写满，但删除日志段没有释放空间。请删除数据目录的硬链接或快照（docs/reference/retention.md#deletions-that-free-nothing）",
+  log_held: "日志无法缩小，因为保留策略为 {groups} 保留了未读消息。请启动消费者，否则发送将被拒绝（docs/reference/retention.md#protected-groups）",
+  protection_unsupported: "所有消费者组均未受保护，因为旧版本的 Leader 会删除未读消息。请升级并启动 {older}（docs/reference/retention.md#protected-groups）",
+  protection_broadcasts: "keep.unread 不保护 {groups} 的广播消费者。请设置 consumeBroadcastEnable=false，或删除 keep.unread",
   limit_near: "{key}={limit} 已使用 {used}，达到拒绝客户端时用量的 {percent}%。请减少用量，或提高上限（docs/reference/limits.md）",
 
   node_starting: "启动后尚未追平",

@@ -1,22 +1,23 @@
-//! The disk space that send-backs may use while sends are refused.
+//! The disk space that the copies of failed messages may use while sends are refused.
 //!
-//! A consumer cannot pass a failed message without a send-back. Send-backs may therefore use the
-//! space between `diskSpaceWarningLevelRatio` and the leader's disk reserve. They stop at that
-//! reserve, which offset commits and the operator's remedies need.
+//! A consumer cannot pass a failed message without a copy. Copies may therefore use the space
+//! between `diskSpaceWarningLevelRatio` and the leader's disk reserve. They stop at that reserve,
+//! which offset commits and the operator's remedies need. Only a protected group may continue for
+//! as long as metadata is accepted, because retention waits for that group.
 //!
 //! The leader knows only whether a follower accepts metadata, and learns of a change up to 1.2 s
-//! late. A limit on the rate keeps the send-backs of that time below a tenth of the reserve. The
+//! late. A limit on the rate keeps the copies of that time below a tenth of the reserve. The
 //! quarter that belongs to retention thus keeps room for one round of copies, which is an eighth.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The send-backs of one [`PERIOD`] may use one part in this many of the size of the reserve.
+/// The copies of one [`PERIOD`] may use one part in this many of the size of the reserve.
 const RESERVE_DIVISOR: u64 = 32;
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The send-backs that were admitted in the current period.
+/// The copies that were admitted in the current period.
 #[derive(Default)]
 pub(super) struct Headroom {
     period_end: Option<Instant>,
@@ -24,7 +25,7 @@ pub(super) struct Headroom {
 }
 
 impl Headroom {
-    /// Counts a send-back of `bytes` bytes, or returns `false` if it does not fit. `free` and
+    /// Counts a copy of `bytes` bytes, or returns `false` if it does not fit. `free` and
     /// `reserve` are the free bytes and the reserve of the leader's disk.
     pub fn admit(&mut self, bytes: u64, free: u64, reserve: u64, now: Instant) -> bool {
         if self.period_end.is_none_or(|end| end <= now) {

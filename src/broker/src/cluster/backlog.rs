@@ -1,0 +1,106 @@
+//! Disk space for protected consumer groups while their unread messages fill the disk.
+//!
+//! Only their progress lets retention free space. Their commits, pops, acknowledgements and locks
+//! may therefore continue when other metadata writes are refused. They use at most an eighth of the
+//! disk reserve until the next trim, so another eighth remains for that trim or for a release.
+
+use parking_lot::{Mutex, RwLock};
+use quorumlog_api::{ClientRequest, Refusal};
+use quorumlog_raft::Position;
+
+/// The writes between two trims may use one part in this many of the disk reserve.
+const RESERVE_DIVISOR: u64 = 8;
+
+/// The positions in the log at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Extent {
+    pub trimmed: Position,
+    pub end: Position,
+}
+
+/// The state of the protected groups on a full disk.
+pub(crate) struct Backlog {
+    /// The size of the disk reserve in bytes.
+    reserve: u64,
+    /// The log when the first write was admitted beyond the limit for metadata.
+    begun: Mutex<Option<Extent>>,
+    /// A group that keeps retention from deleting the oldest segment.
+    holder: RwLock<Option<String>>,
+}
+
+impl Backlog {
+    pub(super) fn new(reserve: u64) -> Backlog {
+        Backlog {
+            reserve,
+            begun: Mutex::default(),
+            holder: RwLock::default(),
+        }
+    }
+
+    /// Returns whether another write fits, with `free` bytes on the leader's disk. The count also
+    /// protects followers with less space. The free space also protects a restarted leader.
+    pub(super) fn admits(&self, log: Extent, free: u64) -> bool {
+        let allowance = self.reserve / RESERVE_DIVISOR;
+        let mut begun = self.begun.lock();
+        begun.take_if(|begun| begun.trimmed != log.trimmed);
+        let used = log.end.saturating_sub(begun.get_or_insert(log).end);
+        used < allowance && free > self.reserve / 2 + allowance
+    }
+
+    /// Starts a new count. Call this while the disks accept metadata.
+    pub(crate) fn reset(&self) {
+        self.begun.lock().take();
+    }
+
+    pub(crate) fn set_holder(&self, group: Option<String>) {
+        *self.holder.write() = group;
+    }
+
+    /// Adds a group that holds the log to the refusal of a full disk.
+    pub(crate) fn explain(&self, refusal: Refusal) -> Refusal {
+        let is_full = matches!(refusal, Refusal::DiskFull { .. } | Refusal::ReplicasFull);
+        match self.holder.read().as_ref().filter(|_| is_full) {
+            Some(group) => Refusal::Held {
+                full: Box::new(refusal),
+                group: group.clone(),
+            },
+            None => refusal,
+        }
+    }
+}
+
+/// Returns the consumer group of a request that advances the group and stores no message.
+pub(super) fn advanced_group(request: &ClientRequest) -> Option<&str> {
+    Some(match request {
+        ClientRequest::CommitOffset(commit) => &commit.group,
+        ClientRequest::Pop(pop) => &pop.source.group,
+        ClientRequest::Ack(ack) => &ack.group,
+        ClientRequest::BatchAck(batch) => &batch.0.first()?.group,
+        ClientRequest::ChangeInvisible(change) => &change.message.group,
+        ClientRequest::Renew(renew) => &renew.messages.first()?.group,
+        ClientRequest::Release(release) => &release.group,
+        ClientRequest::Lock(lock) => &lock.0.consumer_group,
+        ClientRequest::Unlock(unlock) => &unlock.0.consumer_group,
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_uses_an_eighth_of_the_reserve_between_two_trims() {
+        let backlog = Backlog::new(800);
+        for (trimmed, end, free, expected) in [
+            (0, 1_000, 9_000, true),
+            (0, 1_099, 9_000, true),
+            (0, 1_100, 9_000, false),
+            (10, 1_100, 501, true),
+            (10, 1_100, 500, false),
+        ] {
+            let is_admitted = backlog.admits(Extent { trimmed, end }, free);
+            assert_eq!(is_admitted, expected, "{trimmed} {end} {free}");
+        }
+    }
+}

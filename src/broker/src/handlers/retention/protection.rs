@@ -1,0 +1,196 @@
+//! Protected consumer groups, whose unread messages retention keeps.
+//!
+//! This module admits the writes that change a protection, and finds the groups that hold the log.
+//! `deletion` limits the trims.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_config::RetentionConfig;
+use quorumlog_protocol::attributes::KEEP_UNREAD;
+use quorumlog_raft::{Position, WriteKind};
+use quorumlog_store::{Store, StoreError, SubscriptionGroupConfig};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::Retention;
+use crate::cluster::write::Write;
+use crate::handlers::context::Proposing;
+use crate::handlers::context::support::{self, Capability};
+
+/// The interval at which every node looks for the groups that hold the log.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of groups that a list in a status report names.
+const NAMED_MAX: usize = 5;
+/// A disk is tight if messages can use less than one part in this many of the size of the log.
+const TIGHT_DIVISOR: u64 = 4;
+
+/// The findings of one node about the protected groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProtectionReport {
+    /// The number of protected groups.
+    pub groups: u64,
+    /// Some groups that keep the oldest segment, if it is due for deletion or the disk is tight.
+    pub holding: Vec<String>,
+    /// Some protected groups that permit broadcasting, whose offsets the broker does not know.
+    pub broadcasting: Vec<String>,
+    /// If there are protected groups: the data nodes that would ignore them as the leader.
+    pub older_nodes: Vec<String>,
+}
+
+/// The effect of a write on the protection of one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Transition {
+    /// The group keeps the same topics as before, if any.
+    Unchanged,
+    /// The group keeps a topic that it did not keep before.
+    Extension,
+    /// The group keeps fewer topics than before.
+    Release,
+}
+
+fn transition(before: &BTreeSet<&str>, after: &BTreeSet<&str>) -> Transition {
+    match (after.is_subset(before), after == before) {
+        (false, _) => Transition::Extension,
+        (true, false) => Transition::Release,
+        (true, true) => Transition::Unchanged,
+    }
+}
+
+/// Admits the `write` that replaces the settings of the group `name` with `after`, or deletes that
+/// group. Only a release is accepted on a disk that refuses metadata.
+///
+/// # Errors
+///
+/// Fails if the protection cannot work, or if the disk is too full.
+pub(crate) fn admit(
+    node: &Retention,
+    name: &str,
+    after: Option<&SubscriptionGroupConfig>,
+    mut write: Write,
+) -> Result<Write, Refusal> {
+    let before = node.store.group(name);
+    let [kept, wanted] = [before.as_ref(), after]
+        .map(|config| config.into_iter().flat_map(|config| config.kept_topics()))
+        .map(BTreeSet::from_iter);
+    let transition = transition(&kept, &wanted);
+    if !wanted.is_empty() && after.is_some_and(|config| config.broadcast_enable) {
+        return Err(Cause::InvalidParameter.refusal(format!(
+            "{KEEP_UNREAD} needs consumeBroadcastEnable=false, because broadcasting consumers \
+             store their own offsets. Set both, or remove {KEEP_UNREAD}"
+        )));
+    }
+    if transition == Transition::Extension {
+        support::require(node, Capability::KeepUnread)?;
+    }
+    // A queued release can turn any other write of a protected group into an extension.
+    if !wanted.is_empty() {
+        let busy = || Refusal::Busy("a deletion of old messages is in progress: retry".into());
+        let guard = node.fence.admit_protection().ok_or_else(busy)?;
+        write.guards.push(guard);
+    }
+    if transition == Transition::Release {
+        write.kind = WriteKind::Reclaim;
+    }
+    node.cluster.check_space(write.kind)?;
+    Ok(write)
+}
+
+/// Checks that an applied protection of `group` is in effect.
+///
+/// # Errors
+///
+/// Returns an unknown outcome if an earlier trim will still delete unread messages of the group.
+pub(crate) fn confirm(store: &Store, group: &str) -> Result<(), Refusal> {
+    if store.deferred_trim_deletes_unread(group) {
+        return Err(Refusal::Unknown(format!(
+            "the settings of {group} are stored, but an earlier deletion of its unread messages \
+             has not ended. Repeat the request until it succeeds"
+        )));
+    }
+    Ok(())
+}
+
+/// Updates the findings periodically. Followers need them too, because the node that a producer is
+/// connected to names the group in a refusal. Never returns.
+pub(super) async fn watch(node: Proposing<Retention>) {
+    loop {
+        sleep(WATCH_INTERVAL).await;
+        if node.cluster.accepts(WriteKind::State) {
+            node.cluster.backlog.reset();
+        }
+        let (keys, now_ms) = (node.live().retention.clone(), node.log_time_ms());
+        let is_tight = is_tight(&node);
+        let found = node.blocking(move |store| survey(store, &keys, now_ms, is_tight));
+        // A round of deletion logs an index that cannot be read.
+        if let Ok(Ok((mut report, holder))) = found.await {
+            if report.groups > 0 {
+                report.older_nodes = support::nodes_without(&node, Capability::KeepUnread);
+            }
+            node.cluster.backlog.set_holder(holder);
+            *node.protection.write() = report;
+        }
+    }
+}
+
+/// Returns the findings in the replicated state, and a group that holds the log. May block.
+fn survey(
+    store: &Store,
+    keys: &RetentionConfig,
+    now_ms: i64,
+    is_tight: bool,
+) -> Result<(ProtectionReport, Option<String>), StoreError> {
+    let groups = store.protected_groups(|_| true).len() as u64;
+    if groups == 0 {
+        return Ok(Default::default());
+    }
+    let mut holding = store.groups_holding_the_log()?;
+    let holder = holding.first().cloned();
+    let is_urgent = is_tight
+        || keys.bytes.is_some_and(|kept| beyond_oldest(store) >= kept)
+        || store.older_than(i64::from(keys.hours) * 3_600_000, now_ms)? > 0;
+    holding.truncate(if is_urgent { NAMED_MAX } else { 0 });
+    let mut broadcasting = store.protected_groups(|group| group.broadcast_enable);
+    broadcasting.truncate(NAMED_MAX);
+    let report = ProtectionReport {
+        groups,
+        holding,
+        broadcasting,
+        older_nodes: Vec::new(),
+    };
+    Ok((report, holder))
+}
+
+/// Returns the size of the log without its oldest segment, in bytes.
+fn beyond_oldest(store: &Store) -> Position {
+    let (ends, end) = store.segment_ends();
+    ends.first().map_or(0, |oldest| end - oldest)
+}
+
+fn is_tight(node: &Retention) -> bool {
+    let group = &node.cluster.group;
+    group.own_disk_percent() > node.live().retention.expired_percent
+        || group.disk_available() < beyond_oldest(&node.store) / TIGHT_DIVISOR
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_is_a_release_only_if_it_adds_no_topic() {
+        for (before, after, expected) in [
+            ("", "", Transition::Unchanged),
+            ("", "a", Transition::Extension),
+            ("a b", "b c", Transition::Extension),
+            ("a b", "b a", Transition::Unchanged),
+            ("a b", "a", Transition::Release),
+            ("a", "", Transition::Release),
+        ] {
+            let [kept, wanted] = [before, after].map(|list| list.split_whitespace().collect());
+            assert_eq!(transition(&kept, &wanted), expected, "{before} to {after}");
+        }
+    }
+}
