@@ -282,4 +282,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumer_group }} has had dead letters for 12 hours"
-          description: "Retention will delete them. Resend or purge them with `quorumlog dead-letter`."
+          description: "Retention can delete them. Resend or purge them with `quorumlog dead-letter`."

@@ -199,6 +199,8 @@ registry! {
     RetriesUnprotected = "retries-unprotected";
     /// A trim that was planned before a protection is proposed after it.
     TrimFollowsProtection = "trim-follows-protection";
+    /// A trim deletes dead letters that have not been copied yet.
+    KeptLettersTrimmed = "kept-letters-trimmed";
     /// A voter gives up the end of its log although its leader has no majority.
     TailGivenUp = "tail-given-up";
     /// A recovery does not call the voters that the data directory records.

@@ -454,11 +454,15 @@ fn settle(cluster: &Cluster, change: &Change, action: &Action) -> Result<(), Cli
     json.fields
         .done
         .insert(action.participle, cluster.total(count));
-    let count = cluster.counted(count, NOUN);
-    cluster.print(
-        &json,
-        &format!("{} {count} of group {group}{on}", action.participle),
-    )
+    let done = cluster.counted(count, NOUN);
+    let mut text = format!("{} {done} of group {group}{on}", action.participle);
+    // Retention gives a new offset to each letter that it copies.
+    if count < total as i64 {
+        text += &format!(
+            ", of {total} selected. Others may still wait: see `quorumlog dead-letter list {group}`"
+        );
+    }
+    cluster.print(&json, &text)
 }
 
 impl Action {

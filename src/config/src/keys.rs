@@ -299,6 +299,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "The disk usage above which sends are refused."),
         key("fileReservedBytes", DataNodes, number("bytes", MIB, LONG), Unset,
             "The maximum size of the log."),
+        key("deadLetterReservedCount", DataNodes, number("messages", 0, 10_000_000), Fixed("0"),
+            "The number of dead letters of each consumer group that outlive their segments."),
         key("cleanResourceInterval", Local, number("ms", 10, 300_000), Fixed("1000"),
             "The interval between retention rounds."),
     ]),

@@ -302,6 +302,7 @@ impl Config {
             ("diskSpaceCleanForciblyRatio", &keys.forced_percent),
             ("cleanFileForciblyEnable", &keys.force_enabled),
             ("diskSpaceWarningLevelRatio", &keys.refused_percent),
+            ("deadLetterReservedCount", &keys.dead_letters),
             ("cleanResourceInterval", &keys.interval.as_millis()),
             ("catchUpBytesPerSecond", &keys.catch_up_rate),
         ])

@@ -23,6 +23,8 @@ pub struct RetentionConfig {
     pub refused_percent: u8,
     /// The maximum size of the log in bytes, if there is a limit (`fileReservedBytes`).
     pub bytes: Option<u64>,
+    /// The number of dead letters that each consumer group keeps (`deadLetterReservedCount`).
+    pub dead_letters: u64,
     /// The interval between retention rounds (`cleanResourceInterval`).
     pub interval: Duration,
     /// The maximum rate, in bytes per second, at which a lagging replica gains on the leader while
@@ -32,7 +34,7 @@ pub struct RetentionConfig {
 
 impl RetentionConfig {
     /// Returns the limits that a node records in the log, with `-` for a key that is not set.
-    pub fn announced(&self) -> [(String, String); 3] {
+    pub fn announced(&self) -> [(String, String); 4] {
         let bytes = self.bytes.map_or("-".into(), |bytes| bytes.to_string());
         [
             ("fileReservedTime".into(), self.hours.to_string()),
@@ -40,6 +42,10 @@ impl RetentionConfig {
             (
                 "cleanFileForciblyEnable".into(),
                 self.force_enabled.to_string(),
+            ),
+            (
+                "deadLetterReservedCount".into(),
+                self.dead_letters.to_string(),
             ),
         ]
     }
@@ -54,6 +60,7 @@ pub(super) fn read(source: &Source<'_>) -> Result<RetentionConfig, ConfigError> 
         force_enabled: source.flag("cleanFileForciblyEnable")?,
         refused_percent: source.number("diskSpaceWarningLevelRatio")?,
         bytes: source.optional_number("fileReservedBytes")?,
+        dead_letters: source.number("deadLetterReservedCount")?,
         interval: source.millis("cleanResourceInterval")?,
         catch_up_rate: source.number("catchUpBytesPerSecond")?,
     })

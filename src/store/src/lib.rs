@@ -64,6 +64,7 @@ pub use self::index::key_item::KeyKind;
 pub use self::persist::files::{read_file, replace_file};
 pub use self::read::Request as ReadRequest;
 pub use self::read::ages::SearchHint;
+pub use self::read::dead_letters::KeptLetters;
 pub use self::read::handle::{Attempt, Need, ReadLimits, ReadOutcome, Store, Wait};
 pub use self::read::key_lookup::{KeyQuery, KeySearch};
 pub use self::read::pending::DueTimer;

@@ -2,6 +2,7 @@
 //! topic, and finally moved to the dead-letter queue.
 
 mod dead_letters;
+mod kept_letters;
 
 use tokio::time::Instant;
 

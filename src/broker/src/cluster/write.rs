@@ -4,7 +4,7 @@ use bytes::Bytes;
 use compact_str::CompactString;
 use quorumlog_protocol::message::{NewRecord, Record};
 use quorumlog_protocol::names;
-use quorumlog_store::format::pop::Requeue;
+use quorumlog_store::format::pop::{Expected, Requeue};
 use quorumlog_store::{Command, Deduplication, EntryBuilder, Numbered, PendingMessage};
 use smallvec::SmallVec;
 
@@ -137,12 +137,19 @@ impl Change {
                 WriteKind::Reclaim
             }
             Change::Requeue(from, _) if from.is_eviction() => WriteKind::Reclaim,
+            _ if self.moves_dead_letter() => WriteKind::Reclaim,
             Change::Empty { .. } => WriteKind::Reclaim,
             Change::Messages(_) | Change::Delivery { .. } | Change::Requeue(..) => {
                 WriteKind::Messages
             }
             Change::Command(command) => kind_of(command),
         }
+    }
+
+    /// Returns whether retention copies a dead letter within its topic.
+    pub fn moves_dead_letter(&self) -> bool {
+        matches!(self, Change::Requeue(from, copy)
+            if from.expected == Expected::DeadLetter && from.topic == copy.topic)
     }
 
     /// Returns the size of the bodies and properties of the change's messages, in bytes.

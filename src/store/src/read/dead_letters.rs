@@ -1,13 +1,64 @@
 //! Queries about the dead letters that have been neither resent nor purged.
 
-use crate::Store;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use quorumlog_protocol::names::{dlq_owner, dlq_topic};
+use quorumlog_raft::Position;
+
+use super::trim::{OFFSETS_PER_STEP, segment_of};
+use super::unread::Floors;
+use crate::index::index_file::IndexFile;
+use crate::index::queue_item::QueueKey;
 use crate::state::State;
+use crate::{Store, StoreError};
+
+/// The dead letters of one consumer group that must be copied before their segments are deleted.
+#[derive(Clone, Debug)]
+pub struct KeptLetters {
+    /// The consumer group.
+    pub group: String,
+    /// The range of their queue offsets. It can include letters that no longer wait.
+    pub offsets: Range<i64>,
+    queue: QueueKey,
+}
 
 impl State {
     pub(super) fn dead_letter_counts(&self) -> Vec<(String, u64)> {
         let letters = &self.metadata.dead_letters;
         let count = |group: &str| (group.to_string(), letters.count(group));
         letters.groups().map(count).collect()
+    }
+
+    /// Returns the last `count_max` letters of each group that can keep them.
+    fn kept_letters(&self, count_max: u64) -> Vec<KeptLetters> {
+        let metadata = &self.metadata;
+        // A subscriber of a dead-letter topic would receive each copy as a new message.
+        let readers = metadata.offsets.iter();
+        let readers = readers.filter(|(reader, _)| metadata.groups.contains_key(*reader));
+        let subscribed: BTreeSet<_> = readers
+            .flat_map(|(_, topics)| {
+                topics
+                    .range(dlq_topic("")..)
+                    .map_while(|(topic, _)| dlq_owner(topic))
+            })
+            .collect();
+        let of_group = |group: &str| {
+            let topic = self.topics.by_name(&dlq_topic(group))?;
+            // Apply would skip the copies of these letters, and they would hold the log.
+            let can_copy = metadata.groups.contains_key(group) && topic.has_queue(0);
+            let first = metadata.dead_letters.first_of_last(group, count_max)?;
+            (can_copy && !subscribed.contains(group)).then(|| KeptLetters {
+                group: group.to_string(),
+                offsets: first..i64::MAX,
+                queue: (topic.incarnation, 0),
+            })
+        };
+        metadata
+            .dead_letters
+            .groups()
+            .filter_map(of_group)
+            .collect()
     }
 }
 
@@ -32,5 +83,72 @@ impl Store {
     pub fn dead_letters(&self, group: &str, first: i64, limit: usize) -> Vec<i64> {
         let letters = &self.shared.read().metadata.dead_letters;
         letters.iter_from(group, first).take(limit).collect()
+    }
+
+    /// Returns the kept dead letters in the sealed segments up to position `end`. Each group keeps
+    /// its last `count_max` letters, unless the group is deleted or its dead-letter topic has a
+    /// subscriber. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
+    pub fn kept_letters(
+        &self,
+        count_max: u64,
+        end: Position,
+    ) -> Result<Vec<KeptLetters>, StoreError> {
+        let sealed = self.shared.read().sealed.clone();
+        let last = sealed.iter().rfind(|sealed| sealed.end <= end);
+        let Some(last) = last.filter(|_| count_max > 0) else {
+            return Ok(Vec::new());
+        };
+        let rows = self.shared.with_index(last, IndexFile::rows)?;
+        let rows = rows.unwrap_or_default();
+        let mut kept = self.shared.read().kept_letters(count_max);
+        kept.retain_mut(|letters| {
+            let row = rows.binary_search_by_key(&letters.queue, |row| row.queue);
+            letters.offsets.end = row.map_or(0, |at| rows[at].end());
+            !letters.offsets.is_empty()
+        });
+        Ok(kept)
+    }
+
+    /// Returns the floors that spare the [kept letters](Store::kept_letters) up to position `end`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
+    pub fn letter_floors(&self, count_max: u64, end: Position) -> Result<Floors, StoreError> {
+        let mut floors = Floors::default();
+        for letters in self.kept_letters(count_max, end)? {
+            floors.lower(letters.queue, letters.offsets.start);
+        }
+        Ok(floors)
+    }
+
+    /// Returns the total record length, in bytes, of the [kept letters](Store::kept_letters) in each
+    /// of the oldest segments. `ends` holds their end positions. Reads the index entry of each such
+    /// letter, and may block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
+    pub fn kept_letter_bytes(
+        &self,
+        count_max: u64,
+        ends: &[Position],
+    ) -> Result<Vec<u64>, StoreError> {
+        let mut bytes = vec![0; ends.len()];
+        for letters in self.kept_letters(count_max, ends.last().copied().unwrap_or(0))? {
+            let (topic, mut range) = (dlq_topic(&letters.group), letters.offsets);
+            while !range.is_empty() {
+                let offsets = self.dead_letters(&letters.group, range.start, OFFSETS_PER_STEP);
+                for item in self.index_entries(&topic, 0, &offsets, ends)? {
+                    bytes[segment_of(ends, item.position)] += u64::from(item.length);
+                }
+                range.start = offsets.last().map_or(range.end, |last| last + 1);
+            }
+        }
+        Ok(bytes)
     }
 }

@@ -5,7 +5,7 @@
 //! causes an error and is never returned.
 
 pub(super) mod ages;
-mod dead_letters;
+pub(super) mod dead_letters;
 mod fetch;
 pub(super) mod handle;
 pub(super) mod key_lookup;

@@ -18,8 +18,8 @@ use crate::state::apply_pop::{Evictable, min_of};
 use crate::state::pending::{PENDING_TOPICS, PendingBytes};
 use crate::{Store, StoreError, Wait};
 
-/// Number of pending messages that are listed at a time while the state is locked.
-const OFFSETS_PER_STEP: usize = 256;
+/// Number of messages that are listed at a time while the state is locked.
+pub(super) const OFFSETS_PER_STEP: usize = 256;
 
 /// A queue of a system topic that contains pending messages.
 pub struct PendingQueue {
@@ -32,7 +32,7 @@ pub struct PendingQueue {
 }
 
 /// Returns the index of the segment that contains `position`, given the segments' end positions.
-fn segment_of(ends: &[Position], position: Position) -> usize {
+pub(super) fn segment_of(ends: &[Position], position: Position) -> usize {
     ends.partition_point(|end| *end <= position)
 }
 
@@ -240,7 +240,7 @@ impl Store {
 
     /// Returns the index entries of those messages at the ascending `offsets` that precede the last
     /// of the positions `ends`.
-    fn index_entries(
+    pub(super) fn index_entries(
         &self,
         topic: &str,
         queue: i32,

@@ -11,9 +11,9 @@ use crate::common::prelude::*;
 use crate::security::fixture::{add_user, connect, identity, secured};
 use crate::storage::salvage::{flip_message, salvage, set_aside};
 
-const RETRIES: &str = "%RETRY%g";
+pub(super) const RETRIES: &str = "%RETRY%g";
 
-fn request(code: i32, offsets: &str) -> Frame {
+pub(super) fn request(code: i32, offsets: &str) -> Frame {
     Frame::request(code)
         .with("group", "g")
         .with("offsets", offsets)
@@ -27,7 +27,7 @@ async fn record_at(broker: &Connection, topic: &str, offset: i64) -> Record {
 }
 
 /// Sends a message to the topic `t`, and makes it a dead letter of the group `g`.
-async fn fail(broker: &Connection, key: &str) -> Record {
+pub(super) async fn fail(broker: &Connection, key: &str) -> Record {
     let offset = put(broker, &Message::new("t", 0, key, "body")).await;
     let record = record_at(broker, "t", offset).await;
     send_back(broker, &SendBack::new("g", &record, -1))
@@ -37,7 +37,7 @@ async fn fail(broker: &Connection, key: &str) -> Record {
 }
 
 /// Joins the group `g` as a push consumer, which subscribes to the retry topic.
-async fn join(broker: &Connection) {
+pub(super) async fn join(broker: &Connection) {
     subscribe(broker, "c", "g", RETRIES).await;
     broker.commit_offset("g", RETRIES, 0, 0).await.unwrap();
 }

@@ -198,7 +198,7 @@ impl Metrics {
             let due_ms: i64 = properties().number(property::TIMER_OUT_MS).unwrap_or(0);
             let ahead_ms = due_ms.saturating_sub(messages.common.store_ms);
             self.count(Event::TimerSet, topic(property::REAL_TOPIC), "", ahead_ms);
-        } else if names::is_dlq_topic(&messages.topic) {
+        } else if names::is_dlq_topic(&messages.topic) && !write.change.moves_dead_letter() {
             // The client controls this property, so validate it before using it as a label.
             let origin = Some(topic(property::RETRY_TOPIC))
                 .filter(|topic| names::check_topic(topic).is_ok());

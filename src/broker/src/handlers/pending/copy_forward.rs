@@ -77,10 +77,7 @@ impl Planner {
         {
             return Ok(None);
         }
-        let budget = node
-            .config
-            .segment_bytes
-            .max(node.config.disk_reserve / RESERVE_DIVISOR);
+        let budget = budget(node);
         let round = Round {
             start: candidates.start,
             ends: candidates.ends.clone(),
@@ -106,13 +103,21 @@ impl Planner {
     }
 }
 
+/// Returns the number of bytes that one round may copy.
+pub(crate) fn budget(node: &Context) -> u64 {
+    let config = &node.config;
+    config
+        .segment_bytes
+        .max(config.disk_reserve / RESERVE_DIVISOR)
+}
+
 /// Returns the number of leading segments to copy in one round. `pending` holds the size of the
 /// pending messages in each segment. The copies of more than one segment must fit into `budget`.
 ///
 /// Beyond the forced segments, the result covers only runs of segments that each reach
 /// [`GAIN_MIN`]. Each run is as short as possible, so the rest of a run that exceeds the budget
 /// reaches the gain as well, and the next round continues with it.
-fn segments_to_copy(candidates: &Candidates, pending: &[u64], budget: u64) -> usize {
+pub(crate) fn segments_to_copy(candidates: &Candidates, pending: &[u64], budget: u64) -> usize {
     let Candidates {
         start,
         ends,

@@ -3,18 +3,21 @@
 //! The leader records its decision as a trim entry, so that every replica drops the same messages.
 //! The store applies the entry, and each node then deletes its own segment files. Pending messages
 //! are never deleted: `copy_forward` first copies them to the end of the log. A trim also stops
-//! before the unread messages of a protected consumer group.
+//! before the unread messages of a protected consumer group, and before the dead letters that
+//! `dead_letters` has yet to copy.
 
 use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
 use quorumlog_api::{Cause, REPLY_WITHIN, Refusal};
 use quorumlog_config::RetentionConfig;
+use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Position, Refusal as LogRefusal, WriteKind};
 use quorumlog_store::{Command, Store, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::Retention;
+use super::dead_letters::{self, LetterPlan};
 use super::effect::is_purged;
 use super::fence::Ticket;
 use super::limits::CommonLimits;
@@ -36,6 +39,9 @@ const HELD_BY_POPPED: &str = "the disk has no room for copies of the POP message
                               their offsets, or free disk space";
 const HELD_BY_UNREAD: &str = "a protected consumer group has unread messages in the oldest \
                               segment. `quorumlog status` names the group";
+const HELD_BY_LETTERS: &str = "dead letters fill more than half of the oldest segments. Deletion \
+                               resumes when they are resent or purged, or when more segments are \
+                               due for deletion";
 /// The maximum number of losses that one round logs.
 const LOGGED_LOSSES_MAX: usize = 20;
 /// A trim that deletes nothing.
@@ -170,7 +176,7 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
             forced
         };
     let before = node.store.trimmed();
-    let target = Target::sparing_unread(node, wanted).await?;
+    let target = Target::sparing_unread(node, keys, wanted).await?;
     let progress = match delete_up_to(node, planner, forced, target).await {
         Ok(Progress::Complete) if wanted > before && node.store.trimmed() == before => {
             Ok(Progress::HeldBack(HELD_BY_UNREAD))
@@ -208,11 +214,17 @@ struct Target {
     position: Position,
     /// The protections that `position` respects.
     ticket: Ticket,
+    /// The number of dead letters that each group keeps.
+    letters_max: u64,
 }
 
 impl Target {
     /// Lowers `wanted`, which must not exceed the sealed segments, to spare the protected groups.
-    async fn sparing_unread(node: &Retention, wanted: Position) -> Result<Target, Refusal> {
+    async fn sparing_unread(
+        node: &Retention,
+        keys: &RetentionConfig,
+        wanted: Position,
+    ) -> Result<Target, Refusal> {
         let ticket = node.fence.ticket(term(node));
         let mut position = wanted;
         if wanted > node.store.trimmed() {
@@ -220,7 +232,11 @@ impl Target {
                 node.blocking(move |store| store.trim_limit(wanted, &store.unread_floors()));
             position = limit.await?.map_err(unreadable)?;
         }
-        Ok(Target { position, ticket })
+        Ok(Target {
+            position,
+            ticket,
+            letters_max: keys.dead_letters,
+        })
     }
 }
 
@@ -259,22 +275,70 @@ async fn delete_up_to(
     if is_held {
         return Ok(Progress::HeldBack(HELD_BY_POPPED));
     }
-    let mut ends = node.store.segment_ends().0;
-    ends.retain(|end| *end <= wanted);
-    // If most of the log is pending, forced copies would rewrite the log without shrinking it.
-    let can_shrink = node.store.pending_bytes() <= log_bytes(node) / 2;
-    let candidates = Candidates {
-        start,
-        forced: ends.partition_point(|end| can_shrink && *end <= forced),
-        ends,
+    copy_and_trim(node, planner, forced, target).await
+}
+
+/// Copies the dead letters or the pending messages that hold the oldest segments, and deletes those
+/// segments. The disk reserve holds the copies of only one of the two kinds.
+async fn copy_and_trim(
+    node: &Proposing<Retention>,
+    planner: &mut Planner,
+    forced: Position,
+    mut target: Target,
+) -> Result<Progress, Refusal> {
+    let letters = letter_candidates(node, forced, target).await?;
+    let reach = letters.ends.last().copied();
+    let plan = match reach {
+        Some(_) => dead_letters::plan(node, target.letters_max, letters, log_bytes(node)).await?,
+        None => LetterPlan::Wait,
     };
-    let Some(before) = planner.plan(node, candidates).await? else {
-        return Ok(Progress::HeldBack(HELD_BY_PENDING));
-    };
-    copy_forward::copy_before(node, before).await?;
+    match plan {
+        LetterPlan::Copy(before) => {
+            dead_letters::copy_before(node, target.letters_max, before).await?;
+        }
+        LetterPlan::Abandon(before) => (target.position, target.letters_max) = (before, 0),
+        LetterPlan::Wait => {
+            // If most of the log is pending, forced copies would rewrite it without shrinking it.
+            let can_shrink = node.store.pending_bytes() <= log_bytes(node) / 2;
+            let pending = candidates(node, if can_shrink { forced } else { 0 }, target.position);
+            let before = planner.plan(node, pending).await?;
+            let Some(before) = before.filter(|_| before > reach) else {
+                let why = reach.map_or(HELD_BY_PENDING, |_| HELD_BY_LETTERS);
+                return Ok(Progress::HeldBack(why));
+            };
+            copy_forward::copy_before(node, before).await?;
+        }
+    }
     // The measurement of free space does not include these copies yet.
     trim(node, target, Room::NONE).await?;
     Ok(Progress::Partial)
+}
+
+/// Returns the segments up to position `wanted`.
+fn candidates(node: &Retention, forced: Position, wanted: Position) -> Candidates {
+    let mut ends = node.store.segment_ends().0;
+    ends.retain(|end| *end <= wanted);
+    Candidates {
+        start: node.store.trimmed(),
+        forced: ends.partition_point(|end| *end <= forced),
+        ends,
+    }
+}
+
+/// Returns the segments that only dead letters hold. A copy from a later segment would free nothing.
+async fn letter_candidates(
+    node: &Retention,
+    forced: Position,
+    target: Target,
+) -> Result<Candidates, Refusal> {
+    let mut reach = 0;
+    if target.letters_max > 0 {
+        let trim = node.blocking(move |store| store.trim_up_to(target.position));
+        if let Some(Command::Trim { position, .. }) = trim.await?.map_err(unreadable)? {
+            reach = position;
+        }
+    }
+    Ok(candidates(node, forced, reach))
 }
 
 /// Returns the end of the newest expired segment, or 0 if there is none.
@@ -285,19 +349,22 @@ async fn expired(node: &Retention, keys: &RetentionConfig) -> Result<Position, R
     end.await?.map_err(unreadable)
 }
 
-/// Returns the command that deletes the segments up to position `wanted`, as far as they precede
-/// all pending messages and their POP messages in flight fit into `room`. Also returns whether
-/// `room` holds back a segment.
+/// Returns the command that deletes the segments up to `target`, as far as they precede all pending
+/// messages and kept dead letters, and their POP messages in flight fit into `room`. Also returns
+/// whether `room` holds back a segment.
 async fn trim_command(
     node: &Retention,
-    wanted: Position,
+    target: Target,
     room: Room,
 ) -> Result<(Option<Command>, bool), Refusal> {
-    let start = node.store.trimmed();
+    let (start, mut wanted) = (node.store.trimmed(), target.position);
     if wanted <= start {
         return Ok((None, false));
     }
     let planned = node.blocking(move |store| -> Result<_, StoreError> {
+        if !sabotage::on(Sabotage::KeptLettersTrimmed) {
+            wanted = store.trim_limit(wanted, &store.letter_floors(target.letters_max, wanted)?)?;
+        }
         let Some(whole @ Command::Trim { position, .. }) = store.trim_up_to(wanted)? else {
             return Ok((None, false));
         };
@@ -320,7 +387,7 @@ async fn trim(
     target: Target,
     room: Room,
 ) -> Result<Option<bool>, Refusal> {
-    let (command, is_held) = trim_command(node, target.position, room).await?;
+    let (command, is_held) = trim_command(node, target, room).await?;
     if let Some(command) = command {
         let Some(guard) = node.fence.admit_trim(target.ticket, term(node)) else {
             return Ok(None);
@@ -394,8 +461,8 @@ pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Refusal
             None => Cause::Failed.refusal(differs()),
         });
     }
-    let target = Target::sparing_unread(node, expired(node, &keys).await?).await?;
-    let (command, _) = trim_command(node, target.position, Room::NONE).await?;
+    let target = Target::sparing_unread(node, &keys, expired(node, &keys).await?).await?;
+    let (command, _) = trim_command(node, target, Room::NONE).await?;
     let busy = || Refusal::Busy("a protected consumer group is being changed: retry".into());
     let guard = node.fence.admit_trim(target.ticket, term(node));
     let guards = vec![guard.ok_or_else(busy)?];

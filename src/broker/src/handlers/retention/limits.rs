@@ -39,6 +39,9 @@ pub struct RetentionLimits {
     pub bytes: Option<u64>,
     /// `cleanFileForciblyEnable`.
     pub force_enabled: bool,
+    /// `deadLetterReservedCount`. Versions before 1.2.0 keep none.
+    #[serde(default)]
+    pub dead_letters: u64,
 }
 
 impl RetentionLimits {
@@ -46,6 +49,7 @@ impl RetentionLimits {
         hours: u32::MAX,
         bytes: None,
         force_enabled: false,
+        dead_letters: u64::MAX,
     };
 
     pub(crate) fn of(keys: &RetentionConfig) -> RetentionLimits {
@@ -53,6 +57,7 @@ impl RetentionLimits {
             hours: keys.hours,
             bytes: keys.bytes,
             force_enabled: keys.force_enabled,
+            dead_letters: keys.dead_letters,
         }
     }
 
@@ -63,6 +68,9 @@ impl RetentionLimits {
             hours: value("fileReservedTime")?.parse().ok()?,
             bytes: value("fileReservedBytes")?.parse().ok(),
             force_enabled: value("cleanFileForciblyEnable")?.parse().ok()?,
+            dead_letters: value("deadLetterReservedCount")
+                .map_or(Ok(0), |count| count.parse())
+                .ok()?,
         })
     }
 
@@ -75,6 +83,7 @@ impl RetentionLimits {
         if !overrides.contains_key("cleanFileForciblyEnable") {
             keys.force_enabled &= self.force_enabled;
         }
+        keys.dead_letters = keys.dead_letters.max(self.dead_letters);
         keys.bytes = keys
             .bytes
             .zip(self.bytes)
@@ -266,6 +275,8 @@ mod tests {
             ("cleanFileForciblyEnable", "true", "false", false, "false"),
             ("cleanFileForciblyEnable", "false", "true", false, "false"),
             ("cleanFileForciblyEnable", "true", "false", true, "true"),
+            ("deadLetterReservedCount", "0", "9", false, "9"),
+            ("deadLetterReservedCount", "9", "0", false, "9"),
             ("deleteWhen", "01", "02", false, "01"),
         ] {
             let overrides = is_overridden.then(|| (key.to_string(), own.to_string()));

@@ -1,5 +1,6 @@
 //! Retention of the log, and the recount of the limited parts of the state.
 
+mod dead_letters;
 pub(super) mod deletion;
 pub(super) mod effect;
 mod fence;

@@ -73,6 +73,13 @@ impl DeadLetters {
         })
     }
 
+    /// Returns the offset of the first of a group's last `count` dead letters.
+    pub(crate) fn first_of_last(&self, group: &str, count: u64) -> Option<i64> {
+        let waiting = self.0.get(group)?;
+        let offset = waiting.select(waiting.len().saturating_sub(count))?;
+        Some(offset as i64)
+    }
+
     pub(crate) fn count(&self, group: &str) -> u64 {
         self.0.get(group).map_or(0, RoaringTreemap::len)
     }
