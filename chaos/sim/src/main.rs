@@ -15,8 +15,8 @@ use quorumlog_sim::sweep::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
 use quorumlog_sim::worlds::{
-    catch_up, delivery, forks, groups, links, master_slave, retention, sites, witness, writes,
-    zones,
+    backlogs, catch_up, delivery, forks, groups, links, master_slave, retention, sites, witness,
+    writes, zones,
 };
 use tracing_subscriber::fmt::format::Writer;
 
@@ -100,6 +100,7 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
         World::Raft => args.run(Plan::new, quorumlog_sim::worlds::raft::run, &trace),
         World::Delivery => args.run(delivery::plan::Plan::new, delivery::run, &trace),
         World::Writes => args.run(writes::plan::Plan::new, writes::run, &trace),
+        World::Backlogs => args.run(backlogs::Plan::new, backlogs::run, &trace),
         World::Retention => args.run(retention::Plan::new, retention::run, &trace),
         World::Sites => args.run(sites::Plan::new, sites::run, &trace),
         World::Zones => args.run(zones::Plan::new, zones::run, &trace),

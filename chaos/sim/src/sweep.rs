@@ -10,8 +10,8 @@ use std::sync::{Mutex, PoisonError};
 
 use self::report::{FLOORS, SeedResult, Totals};
 use crate::worlds::{
-    catch_up, delivery, forks, groups, links, master_slave, retention, sites, witness, writes,
-    zones,
+    backlogs, catch_up, delivery, forks, groups, links, master_slave, retention, sites, witness,
+    writes, zones,
 };
 
 /// The kind of group that a run simulates.
@@ -43,6 +43,8 @@ pub enum World {
     Sites,
     /// Voters whose files have different retention limits
     Retention,
+    /// Small disks that a stopped consumer group or a snapshot fills
+    Backlogs,
     /// Distant nodes with narrow links, under load
     Zones,
 }
@@ -55,7 +57,8 @@ pub struct Settings {
     pub world: World,
     /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
     /// for delivery, 8 for writes, 6 for forks, 30 for links, 20 for groups, 20 for witness, 10
-    /// for upgrades and members, 20 for catch-up, 6 for sites, 30 for retention, 5 for zones]
+    /// for upgrades and members, 20 for catch-up, 6 for sites, 30 for retention, 20 for
+    /// backlogs, 5 for zones]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -64,7 +67,7 @@ impl Settings {
     /// Returns the minimum length of a run in simulated seconds.
     pub fn seconds(self) -> u64 {
         self.seconds.unwrap_or(match self.world {
-            World::Raft => 20,
+            World::Raft | World::Backlogs => 20,
             World::MasterSlave => 40,
             World::Delivery => 30,
             World::Writes => 8,
@@ -101,6 +104,7 @@ impl Settings {
             World::Writes => totals.missing(writes::FLOORS, &[]),
             World::Forks => totals.missing(forks::FLOORS, &[]),
             World::Retention => totals.missing(retention::FLOORS, &[]),
+            World::Backlogs => totals.missing(backlogs::FLOORS, &[]),
             World::Sites => totals.missing(sites::FLOORS, &[]),
             World::Zones => totals.missing(zones::FLOORS, &[]),
             World::Groups => totals.missing(groups::FLOORS, &[]),

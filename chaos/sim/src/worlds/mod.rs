@@ -10,9 +10,11 @@
 //! - [`groups`]: two groups, their name servers, and the consumers behind a group address.
 //! - [`witness`]: two data nodes, a witness and a remote replica, also during a rolling upgrade.
 //! - [`retention`]: voters whose files have different retention limits.
+//! - [`backlogs`]: small disks that a stopped consumer group or a snapshot fills.
 //! - [`sites`]: a rehearsal, a site failover, and the return of the old site.
 //! - [`zones`]: distant nodes with narrow links, under load.
 
+pub mod backlogs;
 pub mod catch_up;
 pub mod delivery;
 pub mod forks;
