@@ -102,6 +102,7 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "voters-changed" => operator::voters(run).await,
         "snapshot-for-emptied" => storage::retention::emptied(run).await,
         "snapshot-for-outdated" => storage::retention::outdated(run).await,
+        "dead-letters-between-versions" => storage::dead_letters::between_versions(run).await,
         "snapshot-between-versions" => storage::retention::between_versions(run).await,
         "snapshot-crashes" => storage::retention::crashes(run).await,
         "snapshot-when-idle" => storage::retention::idle(run).await,

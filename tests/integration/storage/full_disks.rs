@@ -1,6 +1,8 @@
 //! Brokers on a small file system that is full. Mounting the file system needs root.
 
+mod backlogs;
 mod last_byte;
+mod pinned;
 
 use super::lost_files::send_large;
 use super::recovery::restore;

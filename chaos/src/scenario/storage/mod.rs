@@ -3,6 +3,7 @@
 
 pub mod auxiliary;
 pub mod damage;
+pub mod dead_letters;
 pub mod directory;
 pub mod errors;
 pub mod full;
