@@ -1,5 +1,6 @@
 //! `quorumlog backup` and `quorumlog recover`. [`quorumlog_broker::node::recover`] implements both.
 
+mod backup;
 mod directories;
 mod freshness;
 mod json;
@@ -8,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use quorumlog_broker::node::recover::{self, RecoverError, Recovered, Recovery, Summary};
+use quorumlog_broker::node::recover::{RecoverError, Recovered, Recovery, Summary};
 use quorumlog_broker::node::rehearsal;
 use quorumlog_broker::node::salvage::Salvage;
 use quorumlog_config::{AddressError, Config, check_address};
@@ -19,28 +20,14 @@ use quorumlog_store::space::Demand;
 use quorumlog_store::{QueueEnd, StoreError};
 use tokio::runtime::Builder;
 
-use self::json::{BackupOutput, IntactLog, LogOutput, NewGroup, RecoverOutput, SalvagedLog};
+pub(super) use self::backup::{BackupArgs, backup};
+use self::json::{IntactLog, LogOutput, NewGroup, RecoverOutput, SalvagedLog};
 use super::args::{Confirm, Format, ProgressLine};
 use super::error::{CliError, CliResult, runtime};
 use super::serve;
 
 /// Maximum length of `--reason` in bytes. The audit is part of every checkpoint and status report.
 const REASON_BYTES_MAX: usize = 200;
-
-#[derive(clap::Args, Debug)]
-pub(super) struct BackupArgs {
-    /// The node's data directory (storePathRootDir); the node may be running
-    #[arg(value_name = "DATA_DIR")]
-    from: PathBuf,
-    /// A new or empty directory for the backup
-    #[arg(value_name = "BACKUP_DIR")]
-    to: PathBuf,
-    /// The node's configuration file, for the limits of a backup on the node's own disk
-    #[arg(short = 'c', long = "config", value_name = "FILE")]
-    config: Option<PathBuf>,
-    #[command(flatten)]
-    format: Format,
-}
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RecoverArgs {
@@ -112,59 +99,6 @@ fn one_line(text: &str) -> Result<String, String> {
 
 fn failed(error: RecoverError) -> CliError {
     CliError::new(error.to_string())
-}
-
-pub(super) fn backup(args: &BackupArgs) -> CliResult {
-    serve::keep_new_files_private();
-    check_backup_space(args)?;
-    let is_running = freshness::is_running(&args.from);
-    let summary = recover::backup(
-        &Env::real(),
-        &args.from,
-        &args.to,
-        &mut ProgressLine::of_log("copying"),
-    )
-    .map_err(failed)?;
-    let json = BackupOutput::of(&args.to, &summary, is_running);
-    let age = freshness::age(summary.newest_message_ms, Env::real().clock.wall_ms());
-    if is_running == Some(false) {
-        eprintln!(
-            "warning: the node of {} is stopped, so the backup lacks everything that its group has \
-             stored without it. {age}. If the group is running, back up a node that is in sync",
-            args.from.display()
-        );
-    }
-    let text = format!(
-        "{to} is a verified backup of {}: {} bytes up to {}.\n{age}.\nTo restore it, run \
-         `quorumlog recover -c FILE --from {to}` as the user of the node, who must be able to read \
-         it.",
-        summary.log.identity,
-        summary.log.bytes,
-        summary.end(),
-        to = args.to.display()
-    );
-    args.format.print(&json, &text)?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Checks that the backup fits. On the node's own disk, it must also respect the node's limits.
-fn check_backup_space(args: &BackupArgs) -> Result<(), CliError> {
-    let device = |path: &Path| {
-        let path = std::path::absolute(path).ok()?;
-        path.ancestors()
-            .find_map(|dir| Some(dir.metadata().ok()?.dev()))
-    };
-    let config = match &args.config {
-        Some(file) => load(file)?,
-        None => Config::parse("", "the defaults").map_err(CliError::of)?,
-    };
-    let is_shared =
-        [device(&args.from), device(&args.from.join("log"))].contains(&device(&args.to));
-    let files = &*Env::real().files;
-    let demand = Demand::of_copy(files, &args.from);
-    demand
-        .check(files, &args.to, is_shared.then_some(&config))
-        .map_err(CliError::of)
 }
 
 pub(super) fn recover(args: &RecoverArgs) -> CliResult {

@@ -135,6 +135,19 @@ pub fn is_full(error: &io::Error) -> bool {
 /// reason.
 pub trait DirLock: Send + Sync {}
 
+/// The attributes of a file that all of its hard links share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileStat {
+    /// The inode number.
+    pub inode: u64,
+    /// The length in bytes.
+    pub len: u64,
+    /// The time of the last write or truncation, in nanoseconds since the Unix epoch.
+    pub modified_ns: i128,
+    /// The number of names that the file has.
+    pub links: u64,
+}
+
 /// The file system operations that the log uses. All methods may block.
 pub trait Files: Send + Sync + 'static {
     /// Creates a directory and its missing parents.
@@ -211,6 +224,30 @@ pub trait Files: Send + Sync + 'static {
             allocated: length.unwrap_or(0),
             returned: space::gain(self, path, || self.remove(path))?,
         })
+    }
+    /// Removes a directory with all of its content. Follows no symbolic link.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory does not exist or cannot be removed.
+    fn remove_dir_all(&self, _path: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Creates the hard link `to` for the file `from`. Durable only after [`Files::sync_dir`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if `to` exists, or with `CrossesDevices` if the paths are on different mounts.
+    fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Returns the attributes of a file without opening it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file does not exist, or if the implementation has no hard links.
+    fn stat(&self, _path: &Path) -> io::Result<FileStat> {
+        Err(io::ErrorKind::Unsupported.into())
     }
     /// Returns whether `path` exists.
     ///

@@ -18,8 +18,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::resolver::from_any_source;
 use super::{
-    BoundPort, Clock, DEAD_AFTER, DIRECT_BLOCK, DirLock, Env, Files, LogFile, Net, PeerListener,
-    PeerStream, Ports, Resolver, WriterMode, gradual, open_segments_within,
+    BoundPort, Clock, DEAD_AFTER, DIRECT_BLOCK, DirLock, Env, FileStat, Files, LogFile, Net,
+    PeerListener, PeerStream, Ports, Resolver, WriterMode, gradual, open_segments_within,
 };
 
 /// Maximum number of buffers in one `pwritev` call (the kernel's `IOV_MAX`).
@@ -377,6 +377,24 @@ impl Files for RealFiles {
 
     fn remove_segment(&self, path: &Path, is_gradual: bool) -> io::Result<super::Freed> {
         gradual::remove(self, path, is_gradual)
+    }
+
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        std::fs::remove_dir_all(path)
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        std::fs::hard_link(from, to)
+    }
+
+    fn stat(&self, path: &Path) -> io::Result<FileStat> {
+        let stat = std::fs::metadata(path)?;
+        Ok(FileStat {
+            inode: stat.ino(),
+            len: stat.len(),
+            modified_ns: i128::from(stat.mtime()) * 1_000_000_000 + i128::from(stat.mtime_nsec()),
+            links: stat.nlink(),
+        })
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -124,6 +124,16 @@ pub fn inspect(
     files: &dyn Files,
     visit: &mut dyn FnMut(&Inspected<'_>),
 ) -> Result<Report, OpenError> {
+    inspect_from(dir, files, 0, visit)
+}
+
+/// Like [`inspect`], but neither opens nor reports the segments that end at or before `start`.
+pub(crate) fn inspect_from(
+    dir: &Path,
+    files: &dyn Files,
+    start: Position,
+    visit: &mut dyn FnMut(&Inspected<'_>),
+) -> Result<Report, OpenError> {
     identity::check_readable(files, dir, Level::KNOWN)?;
     let mut report = Report::default();
     let newest = small_files(dir, files, &mut report);
@@ -131,6 +141,9 @@ pub fn inspect(
     let mut segments =
         segment::list(files, &log_dir).map_err(|source| OpenError::io(&log_dir, source))?;
     segments.drain(..count_purged(&segments, report.purged, newest));
+    let begun = segments.partition_point(|first| *first <= start);
+    let skipped = begun.saturating_sub(1);
+    segments.drain(..skipped);
     let group = report
         .identity
         .as_ref()
@@ -145,6 +158,7 @@ pub fn inspect(
     }
     // A first segment that exists but is unreadable has been reported above.
     if let Some(found) = opened.first()
+        && skipped == 0
         && segments.first() == Some(&found.header.first)
         && !is_beginning(&found.header, report.purged)
     {

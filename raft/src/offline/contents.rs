@@ -12,8 +12,8 @@ use crate::log::Identity;
 use crate::log::format::codec::decode_members;
 use crate::log::format::names::{DAMAGED, LOCK, LOG, NODE_ID, RESYNC_MARKER, UNRECOVERED};
 use crate::log::format::{header, identity, resync_marker, segment, snapshot};
-use crate::log::inspect::{Inspected, SegmentReport, inspect};
-use crate::types::{BoxError, EntryId, Level, Members, is_remote};
+use crate::log::inspect::{Inspected, SegmentReport, inspect_from};
+use crate::types::{BoxError, EntryId, Level, Members, Position, is_remote};
 
 const UNRECOVERED_TEXT: &str =
     "This is a backup or an unfinished recovery. A node can use it after `quorumlog recover`.\n";
@@ -53,7 +53,8 @@ impl Contents {
 }
 
 /// Returns the entries that the files in `dir` record as committed. The log may lack them.
-fn recorded_commits(files: &dyn Files, dir: &Path) -> Vec<EntryId> {
+/// Reads no segment before the position `start`.
+fn recorded_commits(files: &dyn Files, dir: &Path, start: Position) -> Vec<EntryId> {
     let (log, saved) = (dir.join(LOG), history::file::read(files, dir));
     let in_header = |first| {
         let file = files.open_read_only(&log.join(segment::file_name(first)));
@@ -65,6 +66,7 @@ fn recorded_commits(files: &dyn Files, dir: &Path) -> Vec<EntryId> {
         Some(EntryId { term, index })
     });
     let firsts = segment::list(files, &log).unwrap_or_default().into_iter();
+    let firsts = firsts.filter(|first| *first >= start);
     firsts.filter_map(in_header).chain(in_history).collect()
 }
 
@@ -82,6 +84,15 @@ pub(super) fn last_proven(term_ends: &BTreeMap<u64, u64>, commits: &[EntryId]) -
 
 pub(super) fn has(files: &dyn Files, dir: &Path, name: &str) -> Result<bool, OfflineError> {
     files.exists(&dir.join(name)).map_err(at(dir))
+}
+
+/// Removes a file if it exists. Every procedure does so before it writes a file of a copy, because
+/// the name may be a hard link to the log of a node.
+pub(super) fn unlink(files: &dyn Files, path: &Path) -> Result<(), OfflineError> {
+    if files.exists(path).map_err(at(path))? {
+        files.remove(path).map_err(at(path))?;
+    }
+    Ok(())
 }
 
 /// Returns the owner of `dir`. Fails if `dir` is neither a data directory nor a complete backup.
@@ -128,17 +139,19 @@ pub(super) fn mark_unrecovered(files: &dyn Files, dir: &Path) -> Result<(), Offl
     Ok(written?)
 }
 
-/// Reads and verifies the whole log in `dir`. Problems of the file `ignored` are not errors.
+/// Reads and verifies the log in `dir` from the segment at the position `start` on. Problems of the
+/// file `ignored` are not errors. A recovery needs the result of the whole log.
 pub(super) fn verify(
     files: &dyn Files,
     dir: &Path,
     identity: Identity,
     ignored: &str,
+    start: Position,
     check: CheckPayload<'_>,
     progress: OnProgress<'_>,
 ) -> Result<Contents, OfflineError> {
     let (mut members, mut invalid) = (snapshot::members(files, dir), None);
-    let commits = is_remote(identity.node).then(|| recorded_commits(files, dir));
+    let commits = is_remote(identity.node).then(|| recorded_commits(files, dir, start));
     let newest_commit = commits.iter().flatten().max().copied();
     let mut term_ends = BTreeMap::new();
     let mut visit = |entry: &Inspected<'_>| match entry.kind {
@@ -150,8 +163,8 @@ pub(super) fn verify(
         }
         _ => {}
     };
-    let extent = Extent::of(files, dir);
-    let report = inspect(dir, files, &mut |entry| {
+    let extent = Extent::of(files, dir).starting_at(start);
+    let report = inspect_from(dir, files, start, &mut |entry| {
         visit(entry);
         term_ends.insert(entry.id.term, entry.id.index);
         progress(extent.verified(entry));
@@ -171,10 +184,12 @@ pub(super) fn verify(
         let end = term_ends.entry(purged.term).or_default();
         *end = purged.index.max(*end);
     }
+    let retained = report.purged.map_or(0, |purged| purged.end);
+    let read: u64 = segments.map(|segment| segment.end - segment.first).sum();
     Ok(Contents {
         identity,
         last: last.ok_or_else(|| OfflineError::NoLog(dir.into()))?,
-        bytes: segments.map(|segment| segment.end - segment.first).sum(),
+        bytes: start.saturating_sub(retained) + read,
         was_resyncing: has(files, dir, RESYNC_MARKER)?,
         members: members.unwrap_or_default(),
         kept: commits.map_or(last, |all| last_proven(&term_ends, &all).max(purged)),

@@ -6,13 +6,14 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 
+use super::contents::unlink;
 use super::error::{OfflineError, at};
 use crate::env::Files;
 use crate::log::AddressList;
-use crate::log::format::names::{DAMAGED, LOG, NODE_ID, PURGED, VOTE};
+use crate::log::format::names::{CHECKPOINT, DAMAGED, LOG, NODE_ID, PURGED, VOTE};
 use crate::log::format::slots::BLOCK;
 use crate::log::format::{header, resync_marker, segment, snapshot};
-use crate::log::is_lost;
+use crate::log::{OpenError, is_lost};
 
 const DAMAGED_TEXT: &str =
     "This is a copy of a damaged log. Only `quorumlog recover --accept-loss` can use it.\n";
@@ -20,6 +21,14 @@ const DAMAGED_TEXT: &str =
 /// Returns whether a read has failed because of the medium, and not because of this process.
 pub(super) fn is_unreadable(error: &io::Error) -> bool {
     is_lost(error) && error.kind() != ErrorKind::PermissionDenied
+}
+
+/// Returns whether `error` is caused by damage in the data directory `dir`.
+pub(super) fn is_damage_in(dir: &Path, error: &OpenError) -> bool {
+    match error {
+        OpenError::Io { path, source } => path.starts_with(dir) && is_unreadable(source),
+        _ => matches!(error, OpenError::Damaged { .. } | OpenError::Vote { .. }),
+    }
 }
 
 /// Lists a directory, which may be missing.
@@ -68,7 +77,7 @@ pub(super) fn read_leniently(
 pub(super) fn copy(files: &dyn Files, from: &Path, to: &Path) -> Result<(), OfflineError> {
     resync_marker::write(files, &to.join(DAMAGED), DAMAGED_TEXT)?;
     // The state machine's checkpoints prove the state after a hole.
-    for dir in ["checkpoint", LOG] {
+    for dir in [CHECKPOINT, LOG] {
         let mut names = names(files, &from.join(dir))?;
         names.retain(|name| dir != LOG || segment::parse_name(name).is_some());
         copy_files(files, &from.join(dir), &to.join(dir), &names)?;
@@ -93,10 +102,9 @@ fn copy_files(
         );
         // Even an empty `node.id` marks the copy as complete, so that no backup replaces it.
         if !bytes.is_empty() || path.ends_with(NODE_ID) {
+            unlink(files, &path)?;
             let file = files.open(&path, true).map_err(at(&path))?;
-            let written = file
-                .set_len(0)
-                .and_then(|()| file.write_all_at(&[&bytes], 0));
+            let written = file.write_all_at(&[&bytes], 0);
             written.and_then(|()| file.sync_data()).map_err(at(&path))?;
         }
     }

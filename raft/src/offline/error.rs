@@ -39,6 +39,36 @@ pub enum OfflineError {
     /// The target of a backup is inside the data directory.
     #[error("{0} is inside the data directory. Specify a directory elsewhere")]
     InsideSource(PathBuf),
+    /// The target of a linked backup is on another mount than a file of the source.
+    #[error(
+        "{from} cannot be linked to {to}, which is on another mount. The backup, the log and the \
+         checkpoints must share one mount. Choose such a directory, or take a full copy"
+    )]
+    OtherMount {
+        /// The file of the node.
+        from: PathBuf,
+        /// The link that was to be created.
+        to: PathBuf,
+    },
+    /// A linked file has changed or disappeared since the backup has verified it.
+    #[error(
+        "{0} has changed or disappeared since it was linked, for example because its node has \
+         truncated or repaired the log. Discard this backup and its copies, and take a new one"
+    )]
+    LinkChanged(PathBuf),
+    /// The file is missing, or is not the list of a linked backup.
+    #[error(
+        "{0} is missing, or is not the list of a linked backup. Check the path, or take a new \
+         backup with --link"
+    )]
+    NoLinks(PathBuf),
+    /// A recovery in place would write to a file that has another name.
+    #[error(
+        "{0} has another hard link, so a recovery in place could change another log or a backup. \
+         To restore a linked backup, pass it with --from. To recover a data directory, first \
+         remove its linked backups (`find -samefile` finds them)"
+    )]
+    Linked(PathBuf),
     /// The target of a restore has other content.
     #[error(
         "{0} is not empty, and may be more recent than the backup. To recover from it, or to \

@@ -6,8 +6,10 @@
 
 mod backup;
 mod contents;
+mod copier;
 mod damaged;
 mod error;
+mod links;
 mod new_log;
 mod progress;
 mod purpose;
@@ -18,9 +20,10 @@ mod tail;
 #[cfg(test)]
 mod tests;
 
-pub use self::backup::{backup, marker_if_vacant};
+pub use self::backup::{backup, linked_backup, marker_if_vacant};
 pub use self::contents::{CheckPayload, Contents, is_unrecovered};
 pub use self::error::OfflineError;
+pub use self::links::{Links, check_links};
 pub use self::new_log::NewLog;
 pub use self::progress::{Extent, OnProgress, Progress};
 pub use self::purpose::Purpose;

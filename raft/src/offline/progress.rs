@@ -47,6 +47,14 @@ impl Extent {
         Extent { first, end }
     }
 
+    /// Returns the part of the extent from the position `start` on.
+    pub(super) fn starting_at(self, start: Position) -> Extent {
+        Extent {
+            first: self.first.max(start),
+            ..self
+        }
+    }
+
     /// Returns the progress of a verification that has read `entry`.
     pub fn verified(self, entry: &Inspected<'_>) -> Progress {
         let len = FRAME_BYTES + entry.payload.len();

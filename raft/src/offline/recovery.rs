@@ -15,9 +15,11 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::backup;
-use super::contents::{self, CheckPayload, Contents, has};
+use super::contents::{self, CheckPayload, Contents, has, unlink};
+use super::copier::Method;
 use super::damaged;
 use super::error::{OfflineError, at};
+use super::links;
 use super::progress::OnProgress;
 use super::purpose::Purpose;
 use super::survey::{Survey, addresses_in, lacks_voters, recorded_voters};
@@ -26,7 +28,7 @@ use crate::env::{DirLock, Env, Files};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{Kind, encode_members};
 use crate::log::format::generation::base_name;
-use crate::log::format::names::{FENCED, FOUNDER, LOCK, NODE_ID, UNRECOVERED, VOTE};
+use crate::log::format::names::{FENCED, FOUNDER, LINKS, LOCK, NODE_ID, UNRECOVERED, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, resync_marker};
 use crate::log::is_rehearsal;
@@ -116,8 +118,9 @@ impl Recovery {
     /// # Errors
     ///
     /// Fails if the node or another node with data is running, if the log is missing, damaged or of
-    /// another group, or if a backup would replace other data. A witness may run if it has no
-    /// leader. Its tail must connect to the log.
+    /// another group, if a backup would replace other data, or if a recovery in place would write
+    /// through a hard link. A witness may run if it has no leader. Its tail must connect to the
+    /// log.
     pub async fn plan(
         mut config: RaftConfig,
         env: &Env,
@@ -147,10 +150,12 @@ impl Recovery {
         let lock = lock.transpose()?;
         if source.is_some() {
             check_vacant(files, &config.dir)?;
+        } else {
+            links::check_unshared(files, &dir)?;
         }
         config.group.clone_from(&owner.group);
         // The new generation needs no vote of the old one.
-        let mut contents = contents::verify(files, &dir, owner, VOTE, check, progress)?;
+        let mut contents = contents::verify(files, &dir, owner, VOTE, 0, check, progress)?;
         let mut old_voters = recorded_voters(files, &dir);
         if sabotage::on(Sabotage::MainSiteUnchecked) {
             old_voters.clear();
@@ -277,12 +282,14 @@ impl Recovery {
             Some(source) => {
                 // A node may have used the directory since the plan.
                 check_vacant(files, dir)?;
-                backup::copy(files, source, dir, &mut |_| Ok(()), progress)?;
+                backup::copy(files, source, dir, Method::Copy, &mut |_| Ok(()), progress)?;
             }
             None => contents::mark_unrecovered(files, dir)?,
         }
         self.purpose.record(files, dir).map_err(at(dir))?;
         damaged::set_backup_stamp(files, dir, false)?;
+        // A copy of a linked backup still has the list.
+        unlink(files, &dir.join(LINKS))?;
         if let Err(OpenError::Vote { path, .. }) = VoteFile::open(files, &dir.join(VOTE)) {
             VoteFile::create(files, &path)?;
         }

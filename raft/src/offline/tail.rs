@@ -71,7 +71,7 @@ impl Tail {
         }
         let lock = has(files, dir, LOCK)?.then(|| contents::lock(files, dir));
         let lock = lock.transpose()?;
-        let found = contents::verify(files, dir, owner, VOTE, &mut |_| Ok(()), &mut |_| {})?;
+        let found = contents::verify(files, dir, owner, VOTE, 0, &mut |_| Ok(()), &mut |_| {})?;
         let tail = Tail {
             env: env.clone(),
             source: Source::Directory {

@@ -22,7 +22,7 @@ pub(super) fn is_running(dir: &Path) -> Option<bool> {
 /// Describes the age of the newest message, in a sentence without the final period.
 pub(super) fn age(newest_ms: Option<i64>, now_ms: i64) -> String {
     let Some(newest_ms) = newest_ms else {
-        return "The age of the data is unknown, because it has no message".to_string();
+        return "The age of the data is unknown, because no message was read".to_string();
     };
     match u64::try_from(now_ms.saturating_sub(newest_ms) / 1000) {
         Ok(seconds) => {

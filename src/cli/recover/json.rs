@@ -33,6 +33,12 @@ impl BackupOutput {
 }
 
 #[derive(Serialize)]
+pub(super) struct CheckOutput {
+    pub backup: String,
+    pub links: usize,
+}
+
+#[derive(Serialize)]
 pub(super) struct RecoverOutput {
     #[serde(flatten)]
     pub log: LogOutput,

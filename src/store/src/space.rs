@@ -1,5 +1,6 @@
 //! The check of free space before a backup, a recovery or an import writes a log.
 
+use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -66,15 +67,26 @@ impl Demand {
         }
     }
 
-    /// Returns the demand of a copy of the segment files in the data directory `dir`. Blocks.
+    /// Returns the demand of a copy of the segments, indexes and checkpoints in the data directory
+    /// `dir`. Blocks.
     pub fn of_copy(files: &dyn Files, dir: &Path) -> Demand {
-        let log = dir.join("log");
-        let mut names = files.list(&log).unwrap_or_default();
-        names.retain(|name| name.ends_with(".seg"));
-        let len = |name| files.open_read_only(&log.join(name)).ok()?.len().ok();
+        let mut paths = Vec::new();
+        for dir in [dir.join("log"), dir.join("checkpoint")] {
+            let names = files.list(&dir).unwrap_or_default();
+            paths.extend(names.iter().map(|name| dir.join(name)));
+        }
+        let with = |extensions: &'static [&str]| {
+            let is_listed = move |found: &OsStr| extensions.iter().any(|listed| found == *listed);
+            paths
+                .iter()
+                .filter(move |path| path.extension().is_some_and(is_listed))
+        };
+        let len = |path: &PathBuf| files.open_read_only(path).ok()?.len().ok();
         Demand {
-            bytes: names.iter().filter_map(len).sum(),
-            segments: names.len() as u64,
+            bytes: with(&["seg", "index", "ckpt", "keys"])
+                .filter_map(len)
+                .sum(),
+            segments: with(&["seg"]).count() as u64,
         }
     }
 

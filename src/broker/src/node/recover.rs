@@ -13,7 +13,7 @@ use quorumlog_config::{BrokerRole, CONTROLLERS_FILE, Config, MembershipConfig};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::env::HANDSHAKE_FAILED;
 use quorumlog_raft::log::identity_in;
-use quorumlog_raft::offline::{self, Contents, OfflineError, OnProgress, Purpose, Sources};
+use quorumlog_raft::offline::{self, Contents, Links, OfflineError, OnProgress, Purpose, Sources};
 use quorumlog_raft::{LogReader, is_remote};
 use quorumlog_store::format::describe::{Described, describe};
 use quorumlog_store::salvage::SalvageError;
@@ -124,6 +124,28 @@ pub fn backup(
     let mut newest_message_ms = None;
     let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
     let log = offline::backup(&*env.files, from, to, &mut check, progress)?;
+    Ok(Summary {
+        log,
+        newest_message_ms,
+    })
+}
+
+/// Like [`backup`], with hard links. Reads no segment that is unchanged since the `earlier` backup,
+/// so the summary has the newest message of the other segments. Blocks on disk I/O.
+///
+/// # Errors
+///
+/// See [`offline::linked_backup`].
+pub fn linked_backup(
+    env: &Env,
+    from: &Path,
+    to: &Path,
+    earlier: &Links,
+    progress: OnProgress<'_>,
+) -> Result<Summary, RecoverError> {
+    let mut newest_message_ms = None;
+    let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
+    let log = offline::linked_backup(&*env.files, from, to, earlier, &mut check, progress)?;
     Ok(Summary {
         log,
         newest_message_ms,

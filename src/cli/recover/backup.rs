@@ -1,0 +1,129 @@
+//! `quorumlog backup`: a full copy, a linked backup, or the check of a linked backup.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use quorumlog_broker::node::recover::{self, Summary};
+use quorumlog_config::Config;
+use quorumlog_raft::env::Env;
+use quorumlog_raft::offline::{Links, check_links};
+use quorumlog_store::space::Demand;
+
+use super::json::{BackupOutput, CheckOutput};
+use super::{failed, freshness, load};
+use crate::args::{Format, ProgressLine};
+use crate::error::{CliError, CliResult};
+use crate::serve;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct BackupArgs {
+    /// The node's data directory (storePathRootDir); the node may be running
+    #[arg(value_name = "DATA_DIR", required_unless_present = "check_links")]
+    from: Option<PathBuf>,
+    /// A new or empty directory for the backup
+    #[arg(value_name = "BACKUP_DIR", required_unless_present = "check_links")]
+    to: Option<PathBuf>,
+    /// The node's configuration file, for the limits of a backup on the node's own disk
+    #[arg(short = 'c', long = "config", value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Make hard links instead of copies, on the node's own file system
+    #[arg(long)]
+    link: bool,
+    /// The file `links` of an earlier linked backup; its unchanged segments are not read again
+    #[arg(long, value_name = "FILE", requires = "link")]
+    earlier_links: Option<PathBuf>,
+    /// Only check that no file of this linked backup has changed since it was taken
+    #[arg(long, value_name = "BACKUP_DIR")]
+    #[arg(conflicts_with_all = ["from", "to", "config", "link", "earlier_links"])]
+    check_links: Option<PathBuf>,
+    #[command(flatten)]
+    format: Format,
+}
+
+pub(crate) fn backup(args: &BackupArgs) -> CliResult {
+    match (&args.check_links, &args.from, &args.to) {
+        (Some(dir), ..) => check(dir, args.format)?,
+        (None, Some(from), Some(to)) => take(args, from, to)?,
+        _ => unreachable!("the parser requires both directories"),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn check(dir: &Path, format: Format) -> Result<(), CliError> {
+    let links = check_links(&*Env::real().files, dir).map_err(CliError::of)?;
+    let backup = dir.to_string_lossy().into_owned();
+    let text = format!("The {links} linked files of {backup} are unchanged.");
+    format.print(&CheckOutput { backup, links }, &text)
+}
+
+fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
+    serve::keep_new_files_private();
+    check_space(args, from, to)?;
+    let is_running = freshness::is_running(from);
+    let summary = transfer(args, from, to)?;
+    let age = freshness::age(summary.newest_message_ms, Env::real().clock.wall_ms());
+    if is_running == Some(false) {
+        eprintln!(
+            "warning: the node of {} is stopped, so the backup lacks everything that its group has \
+             stored without it. {age}. If the group is running, back up a node that is in sync",
+            from.display()
+        );
+    }
+    let json = BackupOutput::of(to, &summary, is_running);
+    let end = match summary.newest_message_ms {
+        // The segments that were not read may have messages.
+        None if args.earlier_links.is_some() => format!("entry {}", summary.log.last),
+        _ => summary.end(),
+    };
+    let to = to.display();
+    let mut text = format!(
+        "{to} is a verified backup of {}: {} bytes up to {end}.\n{age}.\nTo restore it, run \
+         `quorumlog recover -c FILE --from {to}` as the user of the node, who must be able to read \
+         it.",
+        summary.log.identity, summary.log.bytes,
+    );
+    if args.link {
+        text += &format!(
+            "\nIts links keep deleted segments on the node's disk. Copy it to another machine, \
+             run `quorumlog backup --check-links {to}`, and remove it."
+        );
+    }
+    args.format.print(&json, &text)
+}
+
+fn transfer(args: &BackupArgs, from: &Path, to: &Path) -> Result<Summary, CliError> {
+    let env = Env::real();
+    let progress = &mut ProgressLine::of_log("copying");
+    if !args.link {
+        return recover::backup(&env, from, to, progress).map_err(failed);
+    }
+    let earlier = match &args.earlier_links {
+        Some(file) => Links::read(&*env.files, file).map_err(CliError::of)?,
+        None => Links::default(),
+    };
+    recover::linked_backup(&env, from, to, &earlier, progress).map_err(failed)
+}
+
+/// Checks that the backup fits. On the node's own disk, it must also respect the node's limits.
+fn check_space(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
+    let device = |path: &Path| {
+        let path = std::path::absolute(path).ok()?;
+        path.ancestors()
+            .find_map(|dir| Some(dir.metadata().ok()?.dev()))
+    };
+    let config = match &args.config {
+        Some(file) => load(file)?,
+        None => Config::parse("", "the defaults").map_err(CliError::of)?,
+    };
+    let is_shared = [device(from), device(&from.join("log"))].contains(&device(to));
+    let files = &*Env::real().files;
+    let demand = match args.link {
+        // Only the newest segments are copied.
+        true => Demand::of_log(&config, 0),
+        false => Demand::of_copy(files, from),
+    };
+    demand
+        .check(files, to, is_shared.then_some(&config))
+        .map_err(CliError::of)
+}
