@@ -197,9 +197,8 @@ fn recover_intact(args: &RecoverArgs, config: &Config, env: &Env) -> Result<Outc
         .map_err(failed)?
         .clone();
     // A recovery in place adds no messages, so the limits of the node must not prevent it.
-    let demand = Demand::of_log(config, recovery.summary().log.bytes);
-    if from.backup.is_some() {
-        demand
+    if let Some(backup) = from.backup {
+        Demand::of_log(config, Demand::of_copy(&*env.files, backup).bytes)
             .check(&*env.files, &config.dir, Some(config))
             .map_err(CliError::of)?;
     }

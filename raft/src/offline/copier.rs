@@ -13,6 +13,7 @@ use super::damaged::{self, is_damage_in};
 use super::error::{OfflineError, at};
 use super::links::{self, Link, Links};
 use crate::env::{Files, LogFile};
+use crate::log::format::codec::encode_frame;
 use crate::log::format::header::{self, HEADER_BYTES, Header, Mark};
 use crate::log::format::names::{CHECKPOINT, DAMAGED, LINKS, LOG, PURGED, VOTE};
 use crate::log::format::purged::{Purged, PurgedFile};
@@ -33,6 +34,9 @@ pub(super) enum Method<'a> {
     Copy,
     /// [Settled](links::settled_end) files are linked. An earlier backup has verified these links.
     Link(&'a Links),
+    /// All files of a verified backup are copied. Sealed segments are checked while they are read,
+    /// and are not read back: the backup still exists if the target's disk loses them.
+    Restore,
 }
 
 /// The result of one attempt.
@@ -173,7 +177,7 @@ impl<'a> Copier<'a> {
         for name in &names {
             match self.method {
                 Method::Link(_) => _ = self.link(name, None)?,
-                Method::Copy => self.copy_derived(name)?,
+                Method::Copy | Method::Restore => self.copy_derived(name)?,
             }
         }
         // After a takeover, the files could describe other entries than the copied ones. A header
@@ -247,6 +251,7 @@ impl<'a> Copier<'a> {
                 (Method::Link(earlier), Some(end)) if end <= settled => {
                     self.link_segment(first..end, earlier)?
                 }
+                (Method::Restore, Some(end)) => self.restore_segment(first..end, reached)?,
                 _ => self.copy_segment(first, next, reached)?,
             };
             if !exists {
@@ -272,6 +277,39 @@ impl<'a> Copier<'a> {
         if earlier.contains(&name, link) {
             self.verified.insert(range.start);
         }
+        Ok(true)
+    }
+
+    /// Copies the sealed segment with the positions `range`, and checks each entry on the way.
+    /// Returns false if the segment no longer exists.
+    fn restore_segment(
+        &mut self,
+        range: Range<Position>,
+        reached: &mut dyn FnMut(Position),
+    ) -> Result<bool, OfflineError> {
+        let name = segment_name(range.start);
+        let Some(source) = self.open_source(&name)? else {
+            return Ok(false);
+        };
+        let (from, to) = (self.from.join(&name), self.to.join(&name));
+        let changed = || OfflineError::Unstable(from.clone());
+        let block = header::read_block(&*source).map_err(at(&from))?;
+        let header = Header::decode(&block).ok();
+        let header = header
+            .filter(|header| header.first == range.start)
+            .ok_or_else(changed)?;
+        let copy = self.create(&to, &block)?;
+        let expected = beginning(&header);
+        let mut scanner = Scanner::new(source, header.group, range.start, range.end, expected);
+        while scanner.position() < range.end {
+            let offset = HEADER_BYTES + (scanner.position() - range.start);
+            let chunk = read_entries(&mut scanner, header.group).map_err(at(&from))?;
+            let chunk = chunk.ok_or_else(changed)?;
+            copy.write_all_at(&[&chunk], offset).map_err(at(&to))?;
+            reached(scanner.position());
+        }
+        copy.sync_data().map_err(at(&to))?;
+        self.verified.insert(range.start);
         Ok(true)
     }
 
@@ -406,6 +444,23 @@ impl<'a> Copier<'a> {
         };
         write().map_err(at(self.to))
     }
+}
+
+/// Returns about one chunk of the scanner's next entries in their stored form, or `None` if an
+/// entry is invalid.
+fn read_entries(scanner: &mut Scanner, group: u32) -> io::Result<Option<Vec<u8>>> {
+    let mut chunk = Vec::new();
+    while (chunk.len() as u64) < CHUNK_BYTES {
+        match scanner.step()? {
+            ScanStep::Entry(record) => {
+                chunk.extend_from_slice(&encode_frame(&record, group));
+                chunk.extend_from_slice(&record.payload);
+            }
+            ScanStep::End => break,
+            ScanStep::Bad(_) => return Ok(None),
+        }
+    }
+    Ok(Some(chunk))
 }
 
 /// Returns the end position and the id of the last valid entry in the segment that starts at

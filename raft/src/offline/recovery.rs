@@ -4,6 +4,9 @@
 //! log the start of a new generation, with the configured nodes as its voters.
 //! `group::membership::generation` describes how the other nodes join.
 //!
+//! A restore reads the log twice: the plan verifies the backup, and the execution copies it. The
+//! backup's checkpoints spare the replays that would follow.
+//!
 //! A voter keeps every entry, because its copy may have completed a majority. A remote replica
 //! keeps only the entries that it knows to be committed: a later leader at the main site may have
 //! replaced the others, and given their queue offsets to other messages. A more recent tail of a
@@ -272,7 +275,7 @@ impl Recovery {
     pub async fn execute(
         mut self,
         payload: Bytes,
-        prepare: impl FnOnce(&LogReader) -> std::io::Result<()>,
+        prepare: impl FnOnce(&LogReader, OnProgress<'_>) -> std::io::Result<()>,
         progress: OnProgress<'_>,
     ) -> Result<String, OfflineError> {
         let (config, files, dir) = (&self.config, &*self.env.files, &self.config.dir);
@@ -282,7 +285,14 @@ impl Recovery {
             Some(source) => {
                 // A node may have used the directory since the plan.
                 check_vacant(files, dir)?;
-                backup::copy(files, source, dir, Method::Copy, &mut |_| Ok(()), progress)?;
+                backup::copy(
+                    files,
+                    source,
+                    dir,
+                    Method::Restore,
+                    &mut |_| Ok(()),
+                    progress,
+                )?;
             }
             None => contents::mark_unrecovered(files, dir)?,
         }
@@ -315,6 +325,7 @@ impl Recovery {
             resync_marker::write(files, &dir.join(FOUNDER), FOUNDER_TEXT)?;
         }
         let log = self.open(&identity)?;
+        let prepare = |log: &LogReader| prepare(log, progress);
         let begun = begin_generation(&log, config, &self.purpose, payload, prepare).await;
         begun.and(log.close().await).map_err(at(dir))?;
         resync_marker::remove(files, &dir.join(UNRECOVERED)).map_err(at(dir))?;

@@ -58,7 +58,7 @@ async fn recover(files: &FaultyFiles, dir: &str, from: Option<&str>) -> Result<(
 async fn execute(planned: Recovery) -> Result<(), OfflineError> {
     let payload = Bytes::from_static(b"epoch");
     planned
-        .execute(payload, |_| Ok(()), &mut |_| {})
+        .execute(payload, |_, _| Ok(()), &mut |_| {})
         .await
         .map(drop)
 }
@@ -244,16 +244,40 @@ async fn a_backup_and_a_restore_report_each_pass_from_start_to_end() {
     config.segment_bytes = 1000;
     let from = Sources::backup(Some(copy));
     let planned = Recovery::plan(config, &env(&files), from, &mut |_| Ok(()), record).await;
-    let executed = planned.unwrap().execute("epoch".into(), |_| Ok(()), record);
+    let executed = planned
+        .unwrap()
+        .execute("epoch".into(), |_, _| Ok(()), record);
     executed.await.unwrap();
 
-    let passes: Vec<_> = steps.chunk_by(|a, b| a.done < b.done).collect();
+    let mut passes: Vec<_> = steps.chunk_by(|a, b| a.done < b.done).collect();
     let verifies: Vec<_> = passes.iter().map(|pass| pass[0].is_verifying).collect();
     assert_eq!(verifies, [false, true, true, false, true]);
+    let read_back = passes.pop().unwrap();
+    assert_eq!(read_back[0].total, log.bytes / 3, "only the last segment");
     for pass in passes {
         let (first, last) = (pass[0], pass[pass.len() - 1]);
         assert!(first.done < first.total, "{pass:?}");
         assert_eq!((last.done, last.total), (log.bytes, log.bytes));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_finds_damage_that_appears_after_its_plan() {
+    for first in [0, 116, 232] {
+        for is_missing in [false, true] {
+            let files = intact_node().await;
+            back_up(&files).unwrap();
+            let planned = plan(&files, RESTORED, Some(COPY)).await.unwrap();
+            let path = Path::new(COPY).join("log").join(segment::file_name(first));
+            let mut bytes = files.bytes(&path).unwrap();
+            *bytes.last_mut().unwrap() ^= 1;
+            files.put(&path, bytes);
+            if is_missing {
+                files.remove(&path).unwrap();
+            }
+            assert!(execute(planned).await.is_err(), "{first} {is_missing}");
+            assert!(has(&files, RESTORED, "unrecovered") && !has(&files, RESTORED, "node.id"));
+        }
     }
 }
 

@@ -106,7 +106,7 @@ async fn a_recovery_keeps_the_level() {
     let (config, env, sources) = (cluster.config(1), cluster.env(1), Sources::backup(None));
     let planned = Recovery::plan(config, &env, sources, &mut |_| Ok(()), &mut |_| {}).await;
     let (planned, epoch) = (planned.unwrap(), Bytes::from_static(b"epoch"));
-    let executed = planned.execute(epoch, |_| Ok(()), &mut |_| {}).await;
+    let executed = planned.execute(epoch, |_, _| Ok(()), &mut |_| {}).await;
     executed.unwrap();
     assert_eq!(recorded_level(&cluster, 1), Level::TEST);
     cluster.start_node(1).await;

@@ -112,7 +112,7 @@ impl Site {
         let planned =
             Recovery::plan(config, &self.env, sources, &mut |_| Ok(()), &mut |_| {}).await?;
         planned
-            .execute("epoch".into(), |_| Ok(()), &mut |_| {})
+            .execute("epoch".into(), |_, _| Ok(()), &mut |_| {})
             .await
     }
 

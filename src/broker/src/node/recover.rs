@@ -264,8 +264,8 @@ impl Recovery {
         );
         let payload = self.first_payload(record);
         let mut queues = Ok(Vec::new());
-        let prepare = |log: &LogReader| {
-            queues = queue_ends(&*self.env.files, &self.config.dir, log);
+        let prepare = |log: &LogReader, progress: OnProgress<'_>| {
+            queues = queue_ends(&*self.env.files, &self.config.dir, log, progress);
             forget_old_group(&self.config, &self.env)
         };
         let group = self.log.execute(payload, prepare, progress).await?;

@@ -9,6 +9,7 @@ use std::path::Path;
 use parking_lot::MutexGuard;
 use quorumlog_raft::env::Files;
 use quorumlog_raft::log::ScannedEntry;
+use quorumlog_raft::offline::{OnProgress, Progress};
 use quorumlog_raft::{AppliedMark, Checkpoint, LogReader, Position};
 
 use crate::StoreError;
@@ -181,10 +182,13 @@ pub fn queue_ends(
     files: &dyn Files,
     dir: &Path,
     log: &LogReader,
+    progress: OnProgress<'_>,
 ) -> Result<Vec<QueueEnd>, StoreError> {
     let state = restore::newest_state(files, log, &dir.join("checkpoint"), Position::MAX);
     let mut state = state.map_err(StoreError::io(dir))?;
-    for (first, until) in log.segments() {
+    let (origin, segments) = (state.segment, log.segments());
+    let end = segments.last().map_or(origin, |segment| segment.1);
+    for (first, until) in segments {
         let (start, mut replayed) = (state.segment, Ok(()));
         if until <= start {
             continue;
@@ -196,6 +200,11 @@ pub fn queue_ends(
         })?;
         replayed?;
         state.seal(until);
+        progress(Progress {
+            is_verifying: true,
+            done: until - origin,
+            total: end - origin,
+        });
     }
     let mut ends = Vec::new();
     for topic in state.topics.iter() {

@@ -100,7 +100,8 @@ impl World {
 }
 
 fn copy_backup(from: &FaultyFiles, to: &FaultyFiles) -> io::Result<()> {
-    for dir in [Path::new(BACKUP_DIR), &Path::new(BACKUP_DIR).join("log")] {
+    let backup = Path::new(BACKUP_DIR);
+    for dir in [backup, &backup.join("log"), &backup.join("checkpoint")] {
         to.create_dir_all(dir)?;
         for path in from.list(dir)?.into_iter().map(|name| dir.join(name)) {
             if let Some(bytes) = from.bytes(&path) {
