@@ -129,6 +129,9 @@ pub struct RaftConfig {
     pub disk_reserve: u64,
     /// Disk usage in percent above which messages are rejected.
     pub disk_percent_max: u8,
+    /// Disk usage in percent above which messages may be deleted or rejected. The node removes the
+    /// links of the scheduled backup shortly before.
+    pub links_percent_max: u8,
     /// Maximum rate, in bytes per second, at which a replica that is far behind reduces its lag
     /// while writes are committing.
     pub catch_up_rate: u64,
@@ -178,6 +181,7 @@ impl RaftConfig {
             timers: Timers::default(),
             disk_reserve: 0,
             disk_percent_max: 100,
+            links_percent_max: 100,
             catch_up_rate: 1 << 30,
             // Enough for a follower that lags slightly.
             cache_bytes: 8 << 20,

@@ -32,7 +32,9 @@ use super::survey::recorded_voters;
 use crate::env::{DirLock, Files};
 use crate::log::AddressList;
 use crate::log::format::identity;
-use crate::log::format::names::{CHECKPOINT, LOCK, LOG, NODE_ID, RESYNC_MARKER, UNRECOVERED};
+use crate::log::format::names::{
+    CHECKPOINT, LOCK, LOG, NODE_ID, RESYNC_MARKER, SCHEDULED_LINKS, UNRECOVERED,
+};
 
 /// Number of times that a copy starts from scratch. A truncation spoils at most one of them.
 const ATTEMPTS: usize = 2;
@@ -54,6 +56,9 @@ pub fn backup(
     check: CheckPayload<'_>,
     progress: OnProgress<'_>,
 ) -> Result<Contents, OfflineError> {
+    if to.starts_with(from) {
+        return Err(OfflineError::InsideSource(to.into()));
+    }
     let _lock = lock_target(files, from, to, is_vacant)?;
     let what = match copy(files, from, to, Method::Copy, check, progress) {
         Err(OfflineError::Damaged { what, .. }) => what,
@@ -73,7 +78,9 @@ pub fn backup(
 /// Like [`backup`], but makes hard links to the files that the node no longer changes. It does not
 /// read the segments that are unchanged since the `earlier` backup. Blocks on disk I/O.
 ///
-/// `to` must be new or empty, and on the mount of `from`. [`super::check_links`] finds later changes.
+/// `to` must be new or empty, and on the mount of `from`. Inside `from`, it can only be
+/// `linked-backup`, which a node removes when it needs the space. [`super::check_links`] finds
+/// later changes of the linked files.
 ///
 /// # Errors
 ///
@@ -86,6 +93,9 @@ pub fn linked_backup(
     check: CheckPayload<'_>,
     progress: OnProgress<'_>,
 ) -> Result<Contents, OfflineError> {
+    if to.starts_with(from) && to != from.join(SCHEDULED_LINKS) {
+        return Err(OfflineError::InsideSource(to.into()));
+    }
     // An incomplete copy is not accepted, because it may contain files that must not be removed.
     let is_empty = |files: &dyn Files, dir: &Path| {
         let names = files.list(dir).map_err(at(dir))?;
@@ -111,9 +121,6 @@ fn lock_target(
         Err(error @ (OfflineError::NoLog(_) | OfflineError::Incomplete(_))) => return Err(error),
         Ok(owner) if owner.is_witness => return Err(OfflineError::Witness(from.into())),
         _ => {}
-    }
-    if to.starts_with(from) {
-        return Err(OfflineError::InsideSource(to.into()));
     }
     files.create_dir_all(to).map_err(at(to))?;
     // Check before locking too, so that no lock file is left in an unrelated directory.

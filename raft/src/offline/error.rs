@@ -66,7 +66,7 @@ pub enum OfflineError {
     #[error(
         "{0} has another hard link, so a recovery in place could change another log or a backup. \
          To restore a linked backup, pass it with --from. To recover a data directory, first \
-         remove its linked backups (`find -samefile` finds them)"
+         remove its folder linked-backup and any other links (`find -samefile` finds them)"
     )]
     Linked(PathBuf),
     /// The target of a restore has other content.

@@ -220,6 +220,19 @@ reasons! {
         "{key}={limit} has {used} in use, which is {percent}% of the usage at which a client is \
          rejected. Use less, or raise the limit (docs/reference/limits.md)";
 
+    // The scheduled backup.
+    backup_good(node, age) = "the last good backup of {node} began {age} ago";
+    backup_running(node, age, step) =
+        "a backup of {node} began {age} ago, and has not finished the step {step}";
+    backup_failed(step) =
+        "the last backup failed in the step {step}. Read `journalctl -u quorumlog-backup`";
+    backup_links_removed() =
+        "the last backup failed, because the node needed the disk space of its links. Enlarge the \
+         disk, retain less, or make the upload faster (docs/guides/changes.md#send-only-new-data)";
+    backup_missing() = "no scheduled backup has succeeded yet";
+    backup_old(hours) =
+        "there is no good backup of the last {hours} hours. Read `journalctl -u quorumlog-backup`";
+
     // The verdict of one node. The text follows the node's name.
     node_starting() = "has not caught up since its start";
     node_behind() = "is behind the other nodes";

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use quorumlog_config::BrokerRole;
 
+use super::backup::{RESTIC_ENVIRONMENT, RESTIC_PASSWORD, check_secrets};
 use super::error::FolderError;
 use super::folder::Folder;
 use super::nodes::{self, Group, Node};
@@ -15,6 +16,13 @@ pub(super) fn checked_groups(folder: &Folder) -> Result<Vec<Group>, FolderError>
     let groups = nodes::build(folder)?;
     for group in &groups {
         check(group)?;
+        let backup = group.description.backup.as_ref();
+        if backup.is_some_and(|backup| backup.repository.is_some()) {
+            check_secrets(
+                folder.text(RESTIC_PASSWORD),
+                folder.text(RESTIC_ENVIRONMENT),
+            )?;
+        }
         let name = &group.nodes[0].config.group.name;
         if groups
             .iter()

@@ -1,7 +1,6 @@
 //! The file `cluster.yaml`. It holds no secret, and no absolute path of the admin's machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU32;
 use std::ops::Not;
 use std::path::PathBuf;
 
@@ -10,7 +9,8 @@ use quorumlog_config::live::Values;
 use quorumlog_config::{KeyError, check_public_key, node_id};
 use serde::{Deserialize, Serialize};
 
-use super::error::FolderError;
+use super::backup::Backup;
+use super::error::{FolderError, require};
 
 pub(super) const FILE: &str = "cluster.yaml";
 const HEADER: &str = "\
@@ -78,31 +78,6 @@ pub(super) struct NodeDescription {
     pub base: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Values::is_empty")]
     pub keys: Values,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Backup {
-    /// The id of the data node that takes the backups.
-    pub node: String,
-    /// The parent of the backups on that node's machine.
-    pub directory: String,
-    /// A calendar event of systemd.
-    pub schedule: String,
-    pub keep: NonZeroU32,
-    pub alert_after_hours: NonZeroU32,
-}
-
-impl Default for Backup {
-    fn default() -> Backup {
-        Backup {
-            node: String::new(),
-            directory: "/backup/quorumlog".into(),
-            schedule: "daily".into(),
-            keep: NonZeroU32::new(7).expect("not zero"),
-            alert_after_hours: NonZeroU32::new(30).expect("not zero"),
-        }
-    }
 }
 
 impl Description {
@@ -194,34 +169,17 @@ impl GroupDescription {
                 "a command of one line",
             )?;
         }
-        if let Some(Backup {
-            node,
-            directory,
-            schedule,
-            ..
-        }) = &self.backup
-        {
-            let has_only = |text: &str, signs: &str| {
-                text.chars()
-                    .all(|sign| sign.is_ascii_alphanumeric() || signs.contains(sign))
-            };
-            let has_data = self.nodes.get(node).is_some_and(|node| !node.witness);
+        if let Some(backup) = &self.backup {
+            let has_data = self
+                .nodes
+                .get(&backup.node)
+                .is_some_and(|node| !node.witness);
             require(
                 has_data,
                 "backup.node",
                 "the id of a data node of the group",
             )?;
-            let is_path = directory.starts_with('/') && has_only(directory, "/._-");
-            require(
-                is_path,
-                "backup.directory",
-                "an absolute path without special characters",
-            )?;
-            require(
-                has_only(schedule, " *,./:~_-"),
-                "backup.schedule",
-                "a calendar event of systemd",
-            )?;
+            backup.check()?;
         }
         check_keys(&self.keys)
     }
@@ -232,12 +190,6 @@ impl NodeDescription {
         let default = || format!("{}:{PEER_PORT}", bracketed(&self.host));
         self.peer.clone().unwrap_or_else(default)
     }
-}
-
-fn require(holds: bool, field: &str, form: &'static str) -> Result<(), FolderError> {
-    holds
-        .then_some(())
-        .ok_or_else(|| FolderError::Field(field.to_string(), form))
 }
 
 /// A node only warns of an unknown key, so a typo would roll through the cluster without effect.

@@ -49,6 +49,14 @@ pub(super) enum FolderError {
     Field(String, &'static str),
     #[error("{0} holds a secret. Move it from cluster.yaml to the file secrets.conf beside it")]
     Secret(String),
+    #[error(
+        "backup.repository needs a password in the file restic/password beside cluster.yaml. For \
+         an existing repository, restore that file. For a new one, write a long random line into \
+         it, and keep a copy elsewhere: no backup can be read without it"
+    )]
+    NoResticPassword,
+    #[error("line {0} of restic/environment is invalid. Use NAME=value, without quotes")]
+    ResticEnvironment(usize),
     #[error(transparent)]
     Key(KeyError),
     #[error(
@@ -73,4 +81,11 @@ pub(super) enum FolderError {
     Config(#[from] ConfigErrors),
     #[error(transparent)]
     Directory(#[from] SecureError),
+}
+
+/// Fails unless the value of `field` `holds` the required `form`.
+pub(super) fn require(holds: bool, field: &str, form: &'static str) -> Result<(), FolderError> {
+    holds
+        .then_some(())
+        .ok_or_else(|| FolderError::Field(field.to_string(), form))
 }

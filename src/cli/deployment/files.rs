@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::description::Backup;
+use super::backup::{self, Backup, RESTIC_ENVIRONMENT, RESTIC_PASSWORD};
 use super::folder::{Folder, HOSTS};
 use super::nodes::{Group, Node};
 use super::template::{Example, fill};
@@ -127,6 +127,9 @@ pub(super) fn host_files(folder: &Folder, group: &Group, node: &Node) -> HostFil
         .filter(|backup| backup.node == node.id)
     {
         files.extend(backup_files(backup, node));
+        if backup.repository.is_some() {
+            files.extend(restic_files(folder));
+        }
     }
     files
 }
@@ -162,17 +165,36 @@ fn http_address(node: &Node) -> String {
     format!("{}:{}", node.config.broker_host, node.http_port)
 }
 
+fn restic_files(folder: &Folder) -> HostFiles {
+    let settings = backup::settings(folder.text(RESTIC_ENVIRONMENT));
+    let environment = settings.map(|(_, line)| format!("{line}\n")).collect();
+    HostFiles::from([
+        (
+            "backup/password".into(),
+            folder.text(RESTIC_PASSWORD).into(),
+        ),
+        ("backup/environment".into(), environment),
+    ])
+}
+
 fn backup_files(backup: &Backup, node: &Node) -> HostFiles {
+    let directory = backup.directory().unwrap_or_default();
+    let repository = backup.repository.as_deref().unwrap_or_default();
+    // For restic, 0 means no limit.
+    let rate = backup.upload_kib_per_second.map_or(0, u32::from);
     let script = fill(
         BACKUP_SCRIPT,
         &[
             ("NAME", &node.config.broker_name),
             ("HTTP", &http_address(node)),
-            ("DIRECTORY", &backup.directory),
+            ("DIRECTORY", directory),
+            ("REPOSITORY", repository),
+            ("RATE", &rate.to_string()),
+            ("HOURS", &backup.alert_after_hours.to_string()),
             ("KEEP", &backup.keep.to_string()),
         ],
     );
-    let service = fill(BACKUP_SERVICE, &[("DIRECTORY", &backup.directory)]);
+    let service = fill(BACKUP_SERVICE, &[("DIRECTORY", directory)]);
     let timer = fill(BACKUP_SCHEDULE, &[("SCHEDULE", &backup.schedule)]);
     HostFiles::from([
         ("backup/run".into(), script),

@@ -8,6 +8,7 @@ use quorumlog_broker::tls::Acceptor;
 use quorumlog_broker::tls::issuer::certificate_hosts;
 use quorumlog_config::{IdentityFiles, KeyError, SecurityConfig, check_public_key};
 
+use super::backup::{RESTIC_ENVIRONMENT, RESTIC_PASSWORD};
 use super::description::{self, Description};
 use super::draft::{Draft, properties};
 use super::error::FolderError;
@@ -27,7 +28,13 @@ const REQUIRED: [&str; 5] = [
     "node/server.key",
     "node/cluster.secret",
 ];
-const OPTIONAL: [&str; 3] = ["node/admin.json", PROMETHEUS_PASSWORD, SECRET_KEYS];
+const OPTIONAL: [&str; 5] = [
+    "node/admin.json",
+    PROMETHEUS_PASSWORD,
+    SECRET_KEYS,
+    RESTIC_PASSWORD,
+    RESTIC_ENVIRONMENT,
+];
 
 #[derive(Clone)]
 pub(super) struct Folder {
@@ -182,6 +189,14 @@ impl Folder {
                 .any(|name| self.path(name).starts_with(path))
         };
         for host in self.host_folders(HOSTS) {
+            for file in [
+                host.join("backup/password"),
+                host.join("backup/environment"),
+            ] {
+                if file.exists() && !is_rendered(&file) {
+                    fs::remove_file(file)?;
+                }
+            }
             for folder in [host.join("backup"), host] {
                 if folder.exists() && !is_rendered(&folder) {
                     fs::remove_dir_all(folder)?;

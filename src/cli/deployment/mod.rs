@@ -6,6 +6,7 @@
 //! - [`apply`] makes the machines match the description.
 
 pub(crate) mod apply;
+mod backup;
 mod checks;
 mod convert;
 mod description;

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::admission::SpaceLevel;
+use super::backup_links::BackupLinks;
 use super::blocked::{FirstCommitWait, NewLeader};
 use crate::env::{Env, Space, WriterMode};
 use crate::group::config::RaftConfig;
@@ -59,6 +60,7 @@ pub(crate) struct DiskSpace {
     /// The first entry that this node has rejected while it was uncommitted, and since when.
     rejected: Mutex<Option<(EntryId, Instant)>>,
     first_commit: Mutex<FirstCommitWait>,
+    backup_links: BackupLinks,
 }
 
 /// Summary of the voters' disks for one kind of write.
@@ -107,6 +109,7 @@ fn cause_and_remedy(space: Space) -> &'static str {
 impl DiskSpace {
     pub fn new(log: Log, config: RaftConfig, links: Links) -> DiskSpace {
         DiskSpace {
+            backup_links: BackupLinks::new(&config),
             log,
             config,
             disk: watch::Sender::new(SpaceLevel::default()),
@@ -321,7 +324,7 @@ impl DiskSpace {
     pub fn update(&self, env: &Env) {
         // If free space is unknown, assume that there is enough. A failed write stops the node
         // anyway.
-        let space = Space::of(&*env.files, &self.config.dir).unwrap_or(Space {
+        let space = self.backup_links.measure(&*env.files).unwrap_or(Space {
             used: 0,
             free: u64::MAX,
             free_for_metadata: u64::MAX,

@@ -5,6 +5,7 @@
 //! given a definite refusal.
 
 pub(crate) mod admission;
+mod backup_links;
 mod blocked;
 pub(crate) mod disk_space;
 pub(crate) mod proposal;

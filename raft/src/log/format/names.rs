@@ -12,5 +12,7 @@ pub(crate) const LOG: &str = "log";
 pub(crate) const NODE_ID: &str = "node.id";
 pub(crate) const PURGED: &str = "purged";
 pub(crate) const RESYNC_MARKER: &str = "unfilled";
+/// The scheduled backup's directory of hard links, which the node may remove.
+pub(crate) const SCHEDULED_LINKS: &str = "linked-backup";
 pub(crate) const UNRECOVERED: &str = "unrecovered";
 pub(crate) const VOTE: &str = "vote";

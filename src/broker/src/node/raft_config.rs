@@ -36,6 +36,11 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
         },
         disk_reserve: config.disk_reserve,
         disk_percent_max: config.retention.refused_percent,
+        // `cleanFileForciblyEnable` does not count, because it can change at run time.
+        links_percent_max: config
+            .retention
+            .forced_percent
+            .min(config.retention.refused_percent),
         catch_up_rate: config.retention.catch_up_rate,
         must_match: vec![
             ("brokerName", config.broker_name.clone()),

@@ -19,6 +19,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use quorumlog_broker::client::Connector;
+use quorumlog_broker::handlers::status::backup;
 use quorumlog_config::ClientConfig;
 
 use self::error::ApplyError;
@@ -202,6 +203,11 @@ fn describe(steps: &[Step], surveys: &[Survey]) -> String {
             lines.push(format!(
                 "note: in {name}, `quorumlog config set {key}={value}` overrides the files"
             ));
+        }
+        for node in observed.report.iter().flat_map(|report| report.reports()) {
+            for warning in backup::warnings(node) {
+                lines.push(format!("warning: {} of {name}: {warning}", node.label));
+            }
         }
         let members = observed.report.iter().flat_map(|report| &report.members);
         for remote in members.filter(|member| member.is_remote()) {

@@ -8,3 +8,9 @@
         annotations:
           summary: "@NAME@ has no verified backup of the last @HOURS@ hours"
           description: "Read `journalctl -u quorumlog-backup` on the machine of @HTTP@."
+      - alert: QuorumlogBackupFailed
+        expr: quorumlog_last_backup_failed{instance="@HTTP@"} == 1
+        labels: {severity: warning, broker: "@NAME@"}
+        annotations:
+          summary: "The last backup of @NAME@ has failed"
+          description: "Read `journalctl -u quorumlog-backup` on the machine of @HTTP@."

@@ -206,6 +206,40 @@ pub struct NodeReport {
     pub retention: Option<RetentionLimits>,
     /// The names of the voters in the loaded file. Version 1.0.0 sends none, and cannot reload.
     pub configured_peers: BTreeSet<String>,
+    /// On the node that takes the scheduled backups: their state. Version 1.1.0 sends none.
+    pub backup: Option<BackupStatus>,
+}
+
+/// The file `backup-status`, which the scheduled backup writes into the data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupStatus {
+    /// The start of the last good backup, in seconds since the Unix epoch.
+    pub good_seconds: Option<i64>,
+    /// The start of the last attempt, in seconds since the Unix epoch.
+    pub begun_seconds: i64,
+    /// The result of the last attempt.
+    pub result: BackupResult,
+    /// The last step of that attempt, such as `upload`.
+    pub step: String,
+    /// The age from which the last good backup is reported as old.
+    pub alert_after_hours: u32,
+}
+
+/// The result of a scheduled backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupResult {
+    /// The attempt has not ended, or its machine has crashed.
+    Running,
+    /// All steps have succeeded.
+    Good,
+    /// The node has removed the links, because it needed their disk space.
+    LinksRemoved,
+    /// A step has failed, or the result is unknown.
+    #[default]
+    #[serde(other)]
+    Failed,
 }
 
 /// The group address, as one node sees it.

@@ -3,6 +3,7 @@
 pub mod address;
 mod assessment;
 mod backlog;
+pub mod backup;
 pub(crate) mod divergence;
 mod generations;
 pub mod health;
@@ -31,6 +32,7 @@ pub(super) fn start_tasks(node: Arc<Reporting>, tasks: &Tasks) {
     tasks.spawn_finite("record forks", divergence::run(node.clone()));
     let poll = backlog::poll(node.cluster.clone(), node.witness_spaces.clone());
     tasks.spawn_finite("poll the witnesses", poll);
+    backup::start(&node, tasks);
     let watcher = node.clone();
     let watch = async move { watcher.address_watch.run(&watcher).await };
     tasks.spawn_finite("probe the group address", watch);

@@ -21,7 +21,7 @@ use super::Reporting;
 use super::assessment::assess;
 pub use super::health::FIELD;
 use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica, RetentionLimits};
-use super::{address, backlog, divergence, remedy, replica_lag, settings, warnings};
+use super::{address, backlog, backup, divergence, remedy, replica_lag, settings, warnings};
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::names::NodeNames;
 use crate::handlers::context::Context;
@@ -136,6 +136,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
         group_address: node.address_watch.report(&node.config),
         settings: node.live().compared_values(),
         retention: Some(RetentionLimits::of(&node.config.retention)),
+        backup: node.backup.lock().clone(),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
         ..with_placement(node, of_process(&node.config, &cluster.group, &status))
@@ -153,6 +154,7 @@ fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeR
     let mut warnings = warnings::of_node(node, report.leads());
     warnings.extend(warnings::of_retention(report));
     warnings.extend(report.replicas.iter().filter_map(backlog::warning));
+    warnings.extend(backup::warnings(report));
     report.warnings = warnings.into_iter().map(|why| report.record(why)).collect();
     let conflicts = conflicts(node, standing).into_iter();
     report.conflicts = conflicts.map(|why| report.record(why)).collect();
@@ -423,5 +425,6 @@ pub(super) fn of_members(
     };
     address::amend(&mut report);
     settings::amend(&mut report);
+    backup::amend(&mut report);
     report
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::address::AddressWatch;
 use super::backlog::WitnessSpaces;
+use super::health::BackupStatus;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::retention::Retention;
 
@@ -31,6 +32,8 @@ pub struct Reporting {
     pub(super) name_conflicts: RwLock<BTreeMap<String, String>>,
     pub(super) witness_spaces: WitnessSpaces,
     pub(super) address_watch: AddressWatch,
+    /// The last known state of the scheduled backup, if this node takes it.
+    pub(super) backup: Mutex<Option<BackupStatus>>,
 }
 
 impl_feature!(Reporting);
@@ -43,6 +46,7 @@ impl Reporting {
             name_conflicts: RwLock::default(),
             witness_spaces: Arc::default(),
             address_watch: AddressWatch::default(),
+            backup: Mutex::default(),
             context,
             retention,
         }

@@ -23,7 +23,9 @@ use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::handlers::Node;
 use crate::handlers::context::attributes::is_priority;
 use crate::handlers::context::topic_settings::is_ordered;
-use crate::handlers::status::health::{DeletionEffect, GroupReport, NodeReport, Probe};
+use crate::handlers::status::health::{
+    BackupResult, DeletionEffect, GroupReport, NodeReport, Probe,
+};
 use crate::handlers::status::settings::Comparison;
 use crate::handlers::status::warnings;
 use crate::server::audit;
@@ -108,7 +110,7 @@ impl Scraper {
         write_path(&mut out, node);
         storage(&mut out, node, report);
         limits(&mut out, node, report);
-        last_backup(&mut out, &node.config);
+        last_backup(&mut out, &node.config, report);
         protection(&mut out, report);
         security(&mut out, &self.tls);
         self.messages_in(&mut out, node);
@@ -427,8 +429,12 @@ fn limits(out: &mut Series, node: &Node, report: &NodeReport) {
     }
 }
 
-/// Exports the time of the file that the scheduled backup touches. Blocks.
-fn last_backup(out: &mut Series, config: &Config) {
+/// Exports the result of the scheduled backup, and the time of the file that it touches. Blocks.
+fn last_backup(out: &mut Series, config: &Config, report: &NodeReport) {
+    if let Some(backup) = &report.backup {
+        let has_failed = !matches!(backup.result, BackupResult::Running | BackupResult::Good);
+        out.put("quorumlog_last_backup_failed", &[], has_failed.into());
+    }
     let file = config.dir.join("last-backup").metadata();
     let time = file.and_then(|file| file.modified()).ok();
     if let Some(time) = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {

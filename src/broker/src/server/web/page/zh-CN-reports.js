@@ -95,6 +95,13 @@ export default {
   protection_broadcasts: "keep.unread 不保护 {groups} 的广播消费者。请设置 consumeBroadcastEnable=false，或删除 keep.unread",
   limit_near: "{key}={limit} 已使用 {used}，达到拒绝客户端时用量的 {percent}%。请减少用量，或提高上限（docs/reference/limits.md）",
 
+  backup_good: "{node} 最近一次成功的备份开始于 {age} 之前",
+  backup_running: "{node} 的一次备份开始于 {age} 之前，尚未完成步骤 {step}",
+  backup_failed: "最近一次备份在步骤 {step} 失败。请查看 `journalctl -u quorumlog-backup`",
+  backup_links_removed: "最近一次备份失败，因为节点需要其硬链接占用的磁盘空间。请扩容磁盘、减少保留的数据，或加快上传（docs/guides/changes.md#send-only-new-data）",
+  backup_missing: "定时备份还没有成功过",
+  backup_old: "最近 {hours} 小时内没有成功的备份。请查看 `journalctl -u quorumlog-backup`",
+
   node_starting: "启动后尚未追平",
   node_behind: "落后于其他节点",
   node_forked: "的日志历史不同",

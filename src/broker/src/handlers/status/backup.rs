@@ -1,0 +1,162 @@
+//! Reports the age and the result of the scheduled backup.
+//!
+//! The backup's script writes a [`BackupStatus`] into the data directory. A task reads that file,
+//! so that a report never waits for the disk. No finding degrades the group, because a change that
+//! repairs the backup waits for `healthy`.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumlog_api::{Reason, reasons};
+use quorumlog_raft::env::{Files, WriterMode};
+use quorumlog_raft::tasks::Tasks;
+use quorumlog_store::read_file;
+use tokio::time::sleep;
+
+use super::Reporting;
+use super::health::{BackupResult, BackupStatus, GroupReport, NodeReport};
+
+const FILE: &str = "backup-status";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) fn start(node: &Arc<Reporting>, tasks: &Tasks) {
+    // No script runs beside a simulated node.
+    if node.cluster.group.env().writer == WriterMode::Thread {
+        tasks.spawn("read the backup's status", poll(node.clone()));
+    }
+}
+
+async fn poll(node: Arc<Reporting>) {
+    loop {
+        let env = node.cluster.group.env();
+        let (files, path) = (env.files.clone(), node.config.dir.join(FILE));
+        if let Ok(status) = env
+            .writer
+            .spawn_blocking(move || read(&*files, &path))
+            .await
+        {
+            *node.backup.lock() = status;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns `None` if the node takes no backups. An unreadable file counts as a failure.
+fn read(files: &dyn Files, path: &Path) -> Option<BackupStatus> {
+    let parsed = match read_file(files, path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        Err(_) => None,
+        Ok(bytes) => serde_json::from_slice(&bytes).ok(),
+    };
+    Some(parsed.unwrap_or_else(|| BackupStatus {
+        step: FILE.into(),
+        ..BackupStatus::default()
+    }))
+}
+
+/// Returns the findings about a node's scheduled backup that need attention.
+pub fn warnings(node: &NodeReport) -> Vec<Reason> {
+    let Some(status) = &node.backup else {
+        return Vec::new();
+    };
+    let failure = match status.result {
+        BackupResult::Failed => Some(reasons::backup_failed(&status.step)),
+        BackupResult::LinksRemoved => Some(reasons::backup_links_removed()),
+        BackupResult::Running | BackupResult::Good => None,
+    };
+    let hours = status.alert_after_hours;
+    // A time far in the future proves no recent backup either.
+    let is_recent = |seconds: i64| seconds.abs_diff(node.now_ms / 1000) < u64::from(hours) * 3600;
+    let gap = match status.good_seconds {
+        None => Some(reasons::backup_missing()),
+        Some(seconds) if is_recent(seconds) => None,
+        Some(_) => Some(reasons::backup_old(hours)),
+    };
+    failure.into_iter().chain(gap).collect()
+}
+
+fn notes(node: &NodeReport) -> Vec<Reason> {
+    let Some(status) = &node.backup else {
+        return Vec::new();
+    };
+    let age = |seconds: i64| {
+        let minutes = (node.now_ms / 1000).saturating_sub(seconds) / 60;
+        format!("{} h {} min", minutes / 60, minutes % 60)
+    };
+    let label = &node.label;
+    let good = status
+        .good_seconds
+        .map(|seconds| reasons::backup_good(label, age(seconds)));
+    let running = (status.result == BackupResult::Running)
+        .then(|| reasons::backup_running(label, age(status.begun_seconds), &status.step));
+    good.into_iter().chain(running).collect()
+}
+
+/// Adds the age of each member's backup to the notes.
+pub(super) fn amend(group: &mut GroupReport) {
+    let found: Vec<_> = group.reports().flat_map(notes).collect();
+    group.notes.extend(found);
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumlog_raft::env::Env;
+
+    use super::*;
+
+    const NOW: i64 = 1_000_000;
+
+    fn report(file: Option<&str>) -> NodeReport {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
+        if let Some(text) = file {
+            std::fs::write(&path, text).unwrap();
+        }
+        NodeReport {
+            label: "n1".into(),
+            now_ms: NOW * 1000,
+            backup: read(&*Env::real().files, &path),
+            ..NodeReport::default()
+        }
+    }
+
+    fn codes(reasons: Vec<Reason>) -> String {
+        let codes = reasons
+            .iter()
+            .map(|reason| reason.code.replace("backup_", ""));
+        codes.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn only_a_recent_backup_without_a_later_failure_has_no_warning() {
+        for (age, result, warned, noted) in [
+            (Some(7199), "good", "", "good"),
+            (Some(7200), "good", "old", "good"),
+            (Some(-7200), "good", "old", "good"),
+            (Some(60), "running", "", "good running"),
+            (Some(7200), "running", "old", "good running"),
+            (None, "running", "missing", "running"),
+            (None, "failed", "failed missing", ""),
+            (Some(60), "links_removed", "links_removed", "good"),
+            (Some(60), "of_a_later_version", "failed", "good"),
+        ] {
+            let good = age.map(|age| NOW - age);
+            let file =
+                serde_json::json!({"good_seconds": good, "result": result, "alert_after_hours": 2});
+            let node = report(Some(&file.to_string()));
+            assert_eq!(
+                [codes(warnings(&node)), codes(notes(&node))],
+                [warned, noted],
+                "{file}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_damaged_file_is_a_failure_and_a_missing_file_is_none() {
+        assert_eq!(codes(warnings(&report(Some("{")))), "failed missing");
+        assert_eq!(report(None).backup, None);
+    }
+}
