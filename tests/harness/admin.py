@@ -37,6 +37,7 @@ CREATE_ACL = 3006
 DELETE_TOPICS = 5002
 NO_PERMISSION = 16
 PULL_NOT_FOUND = 19
+PULL_ELSEWHERE = (20, 21)
 IS_RESPONSE = 1
 NO_MAJORITY = "in-sync replicas not enough"
 # The system flags of a body that is compressed with zlib.
@@ -339,8 +340,11 @@ def decode(records):
         start += size
 
 
-def read_topic(address, topic, queues=4):
-    """Returns all messages of a topic on the broker at `address`, queue after queue."""
+def read_topic(address, topic, queues=4, gaps=False):
+    """Returns all messages of a topic on the broker at `address`, queue after queue.
+
+    With `gaps`, it skips the offsets that a recovery has left unused.
+    """
     messages = []
     with connect(address) as connection:
         for queue in range(queues):
@@ -350,7 +354,7 @@ def read_topic(address, topic, queues=4):
                 reply, records = exchange(connection, PULL, **fields)
                 if reply["code"] == PULL_NOT_FOUND:
                     break
-                if reply["code"] != 0:
+                if reply["code"] != 0 and not (gaps and reply["code"] in PULL_ELSEWHERE):
                     raise Rejected(address, reply)
                 messages += decode(records)
                 offset = reply["extFields"]["nextBeginOffset"]

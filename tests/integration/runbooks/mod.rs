@@ -19,8 +19,13 @@ mod site;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// The section that needs keepalived. `tests/ops/test_address.py` executes it.
-const WITH_KEEPALIVED: &str = "Restore the group address";
+/// The sections that need other programs. `test_address.py` and `test_backup.py` in `tests/ops`
+/// execute them.
+const IN_PYTEST: [&str; 3] = [
+    "Restore the group address",
+    "Back up with hard links",
+    "Restore from restic",
+];
 
 /// Returns the string that follows each `call` in `source`.
 fn arguments<'a>(source: &'a str, call: &'a str) -> impl Iterator<Item = String> + 'a {
@@ -31,7 +36,7 @@ fn arguments<'a>(source: &'a str, call: &'a str) -> impl Iterator<Item = String>
 #[test]
 fn every_runbook_has_a_test() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/runbooks");
-    let mut tested = BTreeSet::from([WITH_KEEPALIVED.to_owned()]);
+    let mut tested = BTreeSet::from(IN_PYTEST.map(String::from));
     for file in std::fs::read_dir(folder).expect("the folder of the tests") {
         let path = file.expect("a file").path();
         if !path.ends_with("mod.rs") {
