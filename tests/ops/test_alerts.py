@@ -22,6 +22,8 @@ RESOLVED = {
     "test_a_slave_dies": ["SingleCopy", "ReplicaNotInSync"],
     "test_a_witness_fills": ["WitnessFull", "WitnessFilling"],
     "test_a_disk_fills": ["DiskFull", "ForcedDeletion"],
+    "test_space_is_held": ["LogHeld", "DeletionFreesNothing"],
+    "test_a_node_returns_to_the_older_version": ["GroupsNotProtected"],
     "test_a_certificate_expires": ["CertificateExpiresSoon", "CertificateExpiring"],
     "test_consumers_fail": ["OneWayRequestsDropped", "LimitReached", "DeadLetters"],
     "test_the_address_dies": ["GroupAddressDown", "GroupAddressFailsAtNode"],
@@ -189,6 +191,53 @@ def test_a_disk_fills(network, groups, alerts):
     matches(node.output(), "deleted unread messages.*stopped.*total=100")
     run_script(groups, "states", "losses", node.url())
     alerts.resolve("DiskFull", "ForcedDeletion")
+
+
+def keep_unread(node, topics):
+    words = f"group update kept keep.unread={topics}"
+    patiently(lambda: quorumlog(words, "--broker", node.address))
+
+
+def test_space_is_held(groups, alerts):
+    group = groups.prepare(1, mode=no_mode, cleanFileForciblyEnable=True, **KEYS)
+    mount_small_disk(group.nodes[0])
+    alerts.watch(group.nodes)
+    [node] = group.start().roles()
+    for _ in range(16):
+        admin.send(node.address, "bulk", bytes(MIB // 2))
+    admin.create_group(node.address, "kept")
+    keep_unread(node, "bulk")
+    alerts.are_quiet()
+
+    fill(node, 87)
+    prints(node, "status", "warning: .*kept")
+    alerts.fire("LogHeld", labels='consumer_group="kept"')
+    run("cp", "-al", node.store / "log", node.store / "links")
+    keep_unread(node, "")
+    alerts.resolve("LogHeld")
+    alerts.fire("DeletionFreesNothing")
+    fill(node, 0)
+    alerts.resolve("DeletionFreesNothing")
+
+
+def test_a_node_returns_to_the_older_version(groups, alerts, options):
+    assert options.older, "pass --older"
+    group = groups.prepare(**KEYS).start()
+    alerts.watch(group.nodes)
+    leader, follower, _ = group.roles()
+    group.create_topic("orders")
+    admin.create_group(leader.address, "kept")
+    keep_unread(leader, "orders")
+    alerts.are_quiet()
+
+    with follower.killed():
+        follower.command[0] = options.older
+    alerts.fire("GroupsNotProtected")
+    for node in group.nodes:
+        prints(node, "status", f"warning: .*{follower.name}")
+    with follower.killed():
+        follower.command[0] = options.binary
+    alerts.resolve("GroupsNotProtected")
 
 
 def test_a_certificate_expires(groups, alerts, out):
