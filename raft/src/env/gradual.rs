@@ -18,7 +18,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::Files;
-use super::space::{Freed, gain};
+use super::freed::{Freed, gain};
 
 /// The number of bytes that one truncation frees.
 const STEP_BYTES: u64 = 1 << 20;
@@ -49,14 +49,22 @@ pub(super) fn remove(files: &dyn Files, path: &Path, is_gradual: bool) -> io::Re
     // The length would overstate a sparse or compressed file. `st_blocks` counts 512 bytes.
     let allocated = path.symlink_metadata()?.blocks() * 512;
     let file = is_gradual.then(|| OpenOptions::new().read(true).write(true).open(path));
-    let mut returned = gain(files, path, || std::fs::remove_file(path))?;
+    let mut returned = gain(
+        |dir| files.free_bytes(dir),
+        path,
+        || std::fs::remove_file(path),
+    )?;
     if let Some(Ok(file)) = file {
         // After an error, closing the file frees the rest.
         returned += shrink(files, &file, path).unwrap_or(0);
-        returned += gain(files, path, || {
-            drop(file);
-            Ok(())
-        })?;
+        returned += gain(
+            |dir| files.free_bytes(dir),
+            path,
+            || {
+                drop(file);
+                Ok(())
+            },
+        )?;
     }
     Ok(Freed {
         allocated,
@@ -76,7 +84,11 @@ fn shrink(files: &dyn Files, file: &File, path: &Path) -> io::Result<u64> {
     for step in (0..metadata.len().div_ceil(STEP_BYTES)).rev() {
         let begun = Instant::now();
         // The writes of other programs during the pauses must not hide the gain.
-        returned += gain(files, path, || file.set_len(step * STEP_BYTES))?;
+        returned += gain(
+            |dir| files.free_bytes(dir),
+            path,
+            || file.set_len(step * STEP_BYTES),
+        )?;
         sleep(2 * begun.elapsed());
     }
     Ok(returned)

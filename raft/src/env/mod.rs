@@ -5,6 +5,7 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub mod faulty;
+mod freed;
 mod gradual;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
@@ -30,9 +31,10 @@ use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+pub use self::freed::Freed;
 pub use self::ports::{BoundPort, ClientListener, ClientSocket, Ports};
 pub use self::resolver::Resolver;
-pub use self::space::{Freed, Space};
+pub use self::space::Space;
 
 /// The alignment of offsets, lengths and memory addresses for direct I/O, in bytes.
 pub const DIRECT_BLOCK: usize = 4096;
@@ -222,7 +224,7 @@ pub trait Files: Send + Sync + 'static {
         let length = self.open_read_only(path).and_then(|file| file.len());
         Ok(Freed {
             allocated: length.unwrap_or(0),
-            returned: space::gain(self, path, || self.remove(path))?,
+            returned: freed::gain(|dir| self.free_bytes(dir), path, || self.remove(path))?,
         })
     }
     /// Removes a directory with all of its content. Follows no symbolic link.

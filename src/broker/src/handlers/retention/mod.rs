@@ -7,10 +7,12 @@ mod fence;
 pub(super) mod limits;
 pub(super) mod protection;
 mod recount;
+mod report;
 mod state;
 
 use quorumlog_raft::tasks::Tasks;
 
+pub use self::report::ProtectionReport;
 pub(crate) use self::state::Retention;
 use super::context::{Proposing, key_search};
 

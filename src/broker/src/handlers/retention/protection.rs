@@ -11,10 +11,9 @@ use quorumlog_config::RetentionConfig;
 use quorumlog_protocol::attributes::KEEP_UNREAD;
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_store::{Store, StoreError, SubscriptionGroupConfig};
-use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::Retention;
+use super::{ProtectionReport, Retention};
 use crate::cluster::write::Write;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::support::{self, Capability};
@@ -25,20 +24,6 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 const NAMED_MAX: usize = 5;
 /// A disk is tight if messages can use less than one part in this many of the size of the log.
 const TIGHT_DIVISOR: u64 = 4;
-
-/// The findings of one node about the protected groups.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ProtectionReport {
-    /// The number of protected groups.
-    pub groups: u64,
-    /// Some groups that keep the oldest segment, if it is due for deletion or the disk is tight.
-    pub holding: Vec<String>,
-    /// Some protected groups that permit broadcasting, whose offsets the broker does not know.
-    pub broadcasting: Vec<String>,
-    /// If there are protected groups: the data nodes that would ignore them as the leader.
-    pub older_nodes: Vec<String>,
-}
 
 /// The effect of a write on the protection of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

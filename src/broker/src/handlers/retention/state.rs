@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use super::effect::{DeletionEffect, EffectWatch};
 use super::fence::Fence;
 use super::limits::VoterLimits;
-use super::protection::ProtectionReport;
+use super::report::ProtectionReport;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::pending::Pending;
 

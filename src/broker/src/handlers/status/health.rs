@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::stats::downtime::Outages;
 use crate::cluster::stats::results::FailedSends;
+pub use crate::handlers::retention::ProtectionReport;
 pub use crate::handlers::retention::effect::DeletionEffect;
 pub use crate::handlers::retention::limits::RetentionLimits;
-pub use crate::handlers::retention::protection::ProtectionReport;
 
 /// The extension field that requests a report. Its value is `node` or `group`.
 pub const FIELD: &str = "report";

@@ -1,0 +1,43 @@
+//! Measurement of the disk space that a deletion frees.
+
+use std::io;
+use std::path::Path;
+
+/// The effect of deleted files on the free space of their file system, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Freed {
+    /// The space that the files occupied.
+    pub allocated: u64,
+    /// The part of that space which became free during the deletion. It is smaller if a link, a
+    /// snapshot or a reader keeps a file, or if the file system frees space in the background.
+    pub returned: u64,
+}
+
+impl Freed {
+    /// Adds another deletion to a total.
+    pub(crate) fn add(&mut self, other: Freed) {
+        self.allocated += other.allocated;
+        self.returned += other.returned.min(other.allocated);
+    }
+
+    /// Returns the growth of a total since its `earlier` value.
+    #[must_use]
+    pub fn since(self, earlier: Freed) -> Freed {
+        Freed {
+            allocated: self.allocated - earlier.allocated,
+            returned: self.returned - earlier.returned,
+        }
+    }
+}
+
+/// Runs `step`, and returns the bytes that became free meanwhile on the file system of `path`.
+pub(super) fn gain(
+    free_bytes: impl Fn(&Path) -> io::Result<u64>,
+    path: &Path,
+    step: impl FnOnce() -> io::Result<()>,
+) -> io::Result<u64> {
+    let dir = path.parent().unwrap_or(path);
+    let before = free_bytes(dir).unwrap_or(u64::MAX);
+    step()?;
+    Ok(free_bytes(dir).unwrap_or(0).saturating_sub(before))
+}
