@@ -194,7 +194,7 @@ def test_a_disk_fills(network, groups, alerts):
 
 
 def keep_unread(node, topics):
-    words = f"group update kept keep.unread={topics}"
+    words = f"group update kept keep.unread={topics or '-'}"
     patiently(lambda: quorumlog(words, "--broker", node.address))
 
 

@@ -28,7 +28,7 @@ const KEYS_HELP: &str = "Common keys (`quorumlog group show` lists all):
   retryMaxTimes=16                Retries before a dead letter, unless the consumer sets a limit
   consumeEnable=true              false pauses the group
   consumeMessageOrderly=false     true delivers in order to gRPC consumers
-  keep.unread=TOPIC,TOPIC         Keeps unread messages, even if sends must stop; empty releases
+  keep.unread=TOPIC,TOPIC         Keeps unread messages, even if sends must stop; - releases them
   priority.factor=100             The percentage of pops that follow the priorities of a topic
   brokerId=0                      The broker from which consumers read
   whichBrokerWhenConsumeSlowly=1  The broker from which they read a large backlog";
@@ -157,14 +157,16 @@ fn parse(settings: &[Setting]) -> Result<Settings, CliError> {
     Ok(parsed)
 }
 
-/// Returns the value of an attribute as the broker stores it. An empty value removes the attribute.
+/// Returns the value of an attribute as the broker stores it. For `-`, which removes the attribute,
+/// that value is empty.
 fn attribute(key: &str, value: &str) -> Result<String, CliError> {
+    if value == "-" {
+        return Ok(String::new());
+    }
     // mqadmin separates attributes with commas, and a shell ends a command at a semicolon.
     let stored = value.replace(',', ";");
-    if !stored.is_empty() {
-        attributes::check(Scope::Group, key, &stored)
-            .map_err(|why| CliError::new(format!("{key}={value} {why}")))?;
-    }
+    attributes::check(Scope::Group, key, &stored)
+        .map_err(|why| CliError::new(format!("{key}={value} {why}")))?;
     Ok(stored)
 }
 

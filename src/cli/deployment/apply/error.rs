@@ -56,7 +56,7 @@ pub(super) enum ApplyError {
     CannotReload(String),
     #[error(
         "version {0} would delete the unread messages of protected consumer groups. Release each \
-         group first, with `quorumlog group update GROUP keep.unread=`"
+         group first, with `quorumlog group update GROUP keep.unread=-`"
     )]
     EndsProtection(String),
     #[error(

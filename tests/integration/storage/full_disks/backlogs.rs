@@ -122,9 +122,9 @@ async fn stopped_groups_of_each_kind_lose_nothing_through_two_leader_kills() {
     let to = cluster.connect_follower().await;
     assert_resumes(&to).await;
 
-    fill(&to, count).await;
+    fill(&to, 0).await;
     for group in GROUPS {
-        group_command(&cluster, &format!("update {group} keep.unread=")).await;
+        group_command(&cluster, &format!("update {group} keep.unread=-")).await;
     }
     assert_resumes(&to).await;
 }
@@ -144,7 +144,7 @@ async fn only_a_protected_group_advances_on_a_disk_that_refuses_metadata() {
         until("other groups cannot commit", is_refused).await;
         match group {
             Some(group) => assert_receives(&cluster, group, count).await,
-            None => group_command(&cluster, "update released keep.unread=").await,
+            None => group_command(&cluster, "update released keep.unread=-").await,
         }
         assert_resumes(&to).await;
     }

@@ -227,7 +227,7 @@ fn a_return_to_a_version_without_protected_groups_needs_their_release() {
     let mut site = Site::running();
     site.model.package = Some("1.1.0".into());
     site.model.protection.groups = 1;
-    site.assert_refused("", "keep.unread=");
+    site.assert_refused("", "keep.unread=-");
     site.model.protection.groups = 0;
     site.apply("").unwrap();
 }
