@@ -76,6 +76,27 @@ impl Store {
         popped.get(group, topic, queue)?.get(offset)
     }
 
+    /// Returns whether the group's messages in flight in a queue belong to an orderly pop.
+    pub fn is_popped_in_order(&self, group: &str, topic: &str, queue: i32) -> bool {
+        let popped = &self.shared.read().metadata.popped;
+        let own = popped.get(group, topic, queue);
+        own.is_some_and(|own| own.is_orderly())
+    }
+
+    /// Returns the ascending offsets from `from` on of up to 32 messages that share an unordered
+    /// delivery, and that delivery. Its invisible time has ended, and its receipt is still valid.
+    pub fn expired_in_flight(
+        &self,
+        pop: &Pop,
+        queue: PopQueue,
+        from: i64,
+    ) -> Option<(Vec<i64>, InFlight)> {
+        let (topic, queue) = pop.locate(queue);
+        let popped = &self.shared.read().metadata.popped;
+        let own = popped.get(&pop.group, &topic, queue)?;
+        own.expired_from(from, pop.now_ms)
+    }
+
     /// Returns the group and the [`Pop::holder`] of all clients that hold messages. The cost is
     /// proportional to the number of batches in flight.
     pub fn holders(&self) -> BTreeSet<(String, u64)> {

@@ -344,6 +344,19 @@ impl Popped {
         due
     }
 
+    /// Returns the offsets from `from` on of the first unordered batch whose invisible time has
+    /// ended at log time `now_ms`, with their delivery. Evicted batches are omitted.
+    pub(crate) fn expired_from(&self, from: i64, now_ms: i64) -> Option<(Vec<i64>, InFlight)> {
+        let batches = self.batches.range(from.saturating_sub(BATCH_SPAN)..);
+        batches
+            .take_while(|_| !self.is_orderly())
+            .filter(|(_, batch)| (EVICTED + 1..now_ms).contains(&batch.delivery.until_ms))
+            .find_map(|(first, batch)| {
+                let offsets: Vec<_> = batch.offsets(*first).filter(|at| *at >= from).collect();
+                (!offsets.is_empty()).then_some((offsets, batch.delivery))
+            })
+    }
+
     /// Makes the batches with a message below `min` due, because retention needs their segments.
     /// An orderly batch is evicted as a whole, which keeps its order. A delivery that is cut short
     /// does not count as a failed attempt.

@@ -1,5 +1,6 @@
 //! Protected consumer groups whose unread messages fill small disks.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use tokio::time::Instant;
@@ -148,6 +149,41 @@ async fn only_a_protected_group_advances_on_a_disk_that_refuses_metadata() {
         }
         assert_resumes(&to).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore]
+async fn groups_whose_consumers_crashed_on_the_full_disk_still_read_their_backlog() {
+    let (cluster, _disks) = start(3).await;
+    for group in ["pop", "grpc"] {
+        group_command(&cluster, &format!("create {group} keep.unread={TOPIC}")).await;
+    }
+    let to = cluster.connect_follower().await;
+    let count = fill(&to, 0).await;
+    for group in ["pop", "grpc"].repeat(100) {
+        let pop = Frame::pop(group, TOPIC, 32, Duration::from_secs(2));
+        to.request(pop).await.unwrap();
+    }
+    for group in ["pop", "grpc"] {
+        let missing = RefCell::new(BTreeSet::from_iter((0..count).map(|key| key.to_string())));
+        // While a trim copies messages in flight, a pop or an acknowledgement can be refused.
+        until(&format!("{group} has its backlog"), async || {
+            let pop = Frame::pop(group, TOPIC, 32, Duration::from_secs(2));
+            let reply = to.request(pop).await.unwrap();
+            for popped in reply.popped(group).unwrap_or_default() {
+                let mut ack = popped.acknowledge();
+                if let Some(receipt_of_retry) = popped.record.property("POP_CK") {
+                    ack = ack.with("extraInfo", receipt_of_retry);
+                }
+                if to.call(ack).await.is_ok() {
+                    missing.borrow_mut().remove(popped.record.key().unwrap());
+                }
+            }
+            missing.borrow().is_empty()
+        })
+        .await;
+    }
+    assert_resumes(&to).await;
 }
 
 /// Returns the 99th percentile of the latency of sends in the next three seconds.

@@ -9,6 +9,7 @@ mod priority;
 mod receive;
 mod renewal;
 mod retries;
+mod rounds;
 mod rules;
 mod state;
 

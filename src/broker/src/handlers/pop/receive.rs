@@ -23,6 +23,7 @@ use quorumlog_api::{
 };
 use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::message::split_records;
+use quorumlog_raft::WriteKind;
 use quorumlog_store::format::pop::{Pop, PopQueue, PopSelection};
 use quorumlog_store::state::popped::Available;
 use quorumlog_store::{
@@ -88,6 +89,14 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
         .ensure_offsets(&node.proposer, args.start_at_first)
         .await?;
     let mut memory = request.response_memory(&node.cluster.limits);
+    // The future is boxed to keep a waiting pop small.
+    if plan.lacks_retries()
+        && let Some(mut response) =
+            Box::pin(plan.pop_expired(limits, invisible_ms, &mut memory)).await?
+    {
+        memory.attach(response.records_mut().expect("a pop has records"));
+        return Ok(response);
+    }
     let poll = plan.register_long_poll();
     let mut claim = node.claims.enter(&node.long_polls, plan.source);
     // Urgent messages that the filter excludes must not keep the pop from the lower levels.
@@ -511,6 +520,50 @@ impl<'a> Plan<'a> {
             }
         })
         .await?
+    }
+
+    /// Returns whether the group needs [`Plan::pop_expired`], because its retries have no room.
+    fn lacks_retries(&self) -> bool {
+        self.node.store.is_protected(&self.source.group)
+            && !self.source.orderly
+            && self.node.cluster.check_space(WriteKind::Messages).is_err()
+    }
+
+    /// Returns a response with messages whose invisible time has ended, if there are any. They keep
+    /// their receipts, and the delivery does not count as an attempt. See `pop::rounds`.
+    async fn pop_expired(
+        &self,
+        limits: ReadLimits,
+        invisible_ms: i64,
+        memory: &mut ResponseMemory,
+    ) -> Result<Option<ClientResponse>, Refusal> {
+        let Plan { node, .. } = self;
+        let mut pop = self.pop_now(invisible_ms);
+        let found = pop.all_queues().find_map(|queue| {
+            let find = |from| node.store.expired_in_flight(&pop, queue, from);
+            let expired = node.rounds.take(&pop, queue, limits.messages_max, find)?;
+            Some((queue, expired))
+        });
+        let Some((queue, (offsets, delivery))) = found else {
+            return Ok(None);
+        };
+        let claims = vec![(queue, Available::Again(offsets))];
+        let read = self.read(claims, limits, &Filter::All, memory, usize::MAX);
+        let messages = match read.await {
+            Ok((_, messages)) => messages,
+            Err(Unserved::Refused(refusal)) => return Err(refusal),
+            // The next round has these messages again.
+            Err(Unserved::NeedsBytes(_)) => return Ok(None),
+        };
+        let retries = delivery.retries;
+        let messages = messages.into_iter();
+        let popped: Vec<_> = messages
+            .map(|message| PoppedMessage { message, retries })
+            .collect();
+        // Clients add the two fields to find the end of the invisible time.
+        pop.invisible_ms += (pop.pop_ms - delivery.pop_ms).max(0);
+        pop.pop_ms = delivery.pop_ms;
+        Ok(Some(rules::response(&pop, &popped, self.remaining())))
     }
 
     /// Returns whether the request is still valid and its client is reading responses. Messages

@@ -94,13 +94,21 @@ fn warn_about_full_groups(node: &Pops) -> bool {
 async fn round(node: &Proposing<Pops>) -> Result<bool, Refusal> {
     let has_space = node.cluster.accepts(WriteKind::Messages);
     let has_headroom = node.cluster.accepts(WriteKind::State);
+    if has_space {
+        node.rounds.clear();
+    }
     let (mut batch, mut more, mut evicts, mut failed) = (Batch::default(), false, false, None);
     let now_ms = node.log_time_ms();
     for mut due in node.store.due_retries(now_ms, PIPELINE.messages_max) {
-        // On a full disk, only the copies that retention waits for are written.
-        let may_copy = has_space || (has_headroom && node.store.is_protected(&due.group));
-        due.messages
-            .retain(|(_, delivery)| may_copy || is_evicted(*delivery));
+        // On a full disk, only the copies that retention waits for are written. A protected group
+        // also needs those that `pop::rounds` cannot replace.
+        let DueRetries { group, topic, .. } = &due;
+        let is_protected = has_headroom && node.store.is_protected(group);
+        let is_orderly = node.store.is_popped_in_order(group, topic, due.queue);
+        due.messages.retain(|(_, delivery)| {
+            let is_blocking = is_protected && (is_orderly || delivery.is_none());
+            has_space || is_blocking || is_evicted(*delivery)
+        });
         if due.messages.is_empty() {
             continue;
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::claims::PopClaims;
+use super::rounds::Rounds;
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
 
@@ -10,6 +11,7 @@ pub(crate) struct Pops {
     context: Arc<Context>,
     pub(super) clients: Arc<Clients>,
     pub(super) claims: PopClaims,
+    pub(super) rounds: Rounds,
 }
 
 impl_feature!(Pops);
@@ -18,6 +20,7 @@ impl Pops {
     pub fn new(context: Arc<Context>, clients: Arc<Clients>) -> Self {
         Pops {
             claims: PopClaims::default(),
+            rounds: Rounds::default(),
             context,
             clients,
         }

@@ -45,7 +45,7 @@ fn transition(before: &BTreeSet<&str>, after: &BTreeSet<&str>) -> Transition {
 }
 
 /// Admits the `write` that replaces the settings of the group `name` with `after`, or deletes that
-/// group. Only a release is accepted on a disk that refuses metadata.
+/// group. Only a release or a deletion is accepted on a disk that refuses metadata.
 ///
 /// # Errors
 ///
@@ -76,7 +76,8 @@ pub(crate) fn admit(
         let guard = node.fence.admit_protection().ok_or_else(busy)?;
         write.guards.push(guard);
     }
-    if transition == Transition::Release {
+    // A deletion also ends the POP messages in flight, which can hold the log.
+    if transition == Transition::Release || (before.is_some() && after.is_none()) {
         write.kind = WriteKind::Reclaim;
     }
     node.cluster.check_space(write.kind)?;
