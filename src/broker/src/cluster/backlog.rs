@@ -3,6 +3,11 @@
 //! Only their progress lets retention free space. Their commits, pops, acknowledgements and locks
 //! may therefore continue when other metadata writes are refused. They use at most an eighth of the
 //! disk reserve until the next trim, so another eighth remains for that trim or for a release.
+//!
+//! While some groups hold the oldest segment, the other groups may only acknowledge. Their progress
+//! would use up that space, and cause no trim.
+
+use std::collections::BTreeSet;
 
 use parking_lot::{Mutex, RwLock};
 use quorumlog_api::{ClientRequest, Refusal};
@@ -24,8 +29,8 @@ pub(crate) struct Backlog {
     reserve: u64,
     /// The log when the first write was admitted beyond the limit for metadata.
     begun: Mutex<Option<Extent>>,
-    /// A group that keeps retention from deleting the oldest segment.
-    holder: RwLock<Option<String>>,
+    /// The groups that keep retention from deleting the oldest segment.
+    holders: RwLock<BTreeSet<String>>,
 }
 
 impl Backlog {
@@ -33,7 +38,7 @@ impl Backlog {
         Backlog {
             reserve,
             begun: Mutex::default(),
-            holder: RwLock::default(),
+            holders: RwLock::default(),
         }
     }
 
@@ -52,14 +57,30 @@ impl Backlog {
         self.begun.lock().take();
     }
 
-    pub(crate) fn set_holder(&self, group: Option<String>) {
-        *self.holder.write() = group;
+    pub(crate) fn set_holders(&self, groups: BTreeSet<String>) {
+        *self.holders.write() = groups;
+    }
+
+    /// Returns the consumer group of a request that can lead to a trim, and stores no message.
+    /// Changes of the invisible time are omitted, because a failing consumer repeats them for ever.
+    pub(super) fn advanced_group<'a>(&self, request: &'a ClientRequest) -> Option<&'a str> {
+        let group: &str = match request {
+            ClientRequest::Ack(ack) => return Some(&ack.group),
+            ClientRequest::BatchAck(batch) => return Some(&batch.0.first()?.group),
+            ClientRequest::CommitOffset(commit) => &commit.group,
+            ClientRequest::Pop(pop) => &pop.source.group,
+            ClientRequest::Lock(lock) => &lock.0.consumer_group,
+            ClientRequest::Unlock(unlock) => &unlock.0.consumer_group,
+            _ => return None,
+        };
+        let holders = self.holders.read();
+        (holders.is_empty() || holders.contains(group)).then_some(group)
     }
 
     /// Adds a group that holds the log to the refusal of a full disk.
     pub(crate) fn explain(&self, refusal: Refusal) -> Refusal {
         let is_full = matches!(refusal, Refusal::DiskFull { .. } | Refusal::ReplicasFull);
-        match self.holder.read().as_ref().filter(|_| is_full) {
+        match self.holders.read().first().filter(|_| is_full) {
             Some(group) => Refusal::Held {
                 full: Box::new(refusal),
                 group: group.clone(),
@@ -67,22 +88,6 @@ impl Backlog {
             None => refusal,
         }
     }
-}
-
-/// Returns the consumer group of a request that advances the group and stores no message.
-pub(super) fn advanced_group(request: &ClientRequest) -> Option<&str> {
-    Some(match request {
-        ClientRequest::CommitOffset(commit) => &commit.group,
-        ClientRequest::Pop(pop) => &pop.source.group,
-        ClientRequest::Ack(ack) => &ack.group,
-        ClientRequest::BatchAck(batch) => &batch.0.first()?.group,
-        ClientRequest::ChangeInvisible(change) => &change.message.group,
-        ClientRequest::Renew(renew) => &renew.messages.first()?.group,
-        ClientRequest::Release(release) => &release.group,
-        ClientRequest::Lock(lock) => &lock.0.consumer_group,
-        ClientRequest::Unlock(unlock) => &unlock.0.consumer_group,
-        _ => return None,
-    })
 }
 
 #[cfg(test)]

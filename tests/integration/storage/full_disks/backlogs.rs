@@ -153,6 +153,22 @@ async fn only_a_protected_group_advances_on_a_disk_that_refuses_metadata() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore]
+async fn the_last_space_belongs_to_the_group_that_holds_the_log() {
+    let (cluster, disks) = start(1).await;
+    for group in ["pull", "ahead"] {
+        group_command(&cluster, &format!("create {group} keep.unread={TOPIC}")).await;
+    }
+    let to = cluster.connect(0).await;
+    let count = fill(&to, 0).await;
+    disks[0].fill_except(11 << 20);
+    let commit = async || to.commit_offset("ahead", TOPIC, 0, 100).await;
+    until("the other group waits", async || commit().await.is_err()).await;
+    assert_receives(&cluster, "pull", count).await;
+    until_ok("the other group continues", commit).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore]
 async fn groups_whose_consumers_crashed_on_the_full_disk_still_read_their_backlog() {
     let (cluster, _disks) = start(3).await;
     for group in ["pop", "grpc"] {

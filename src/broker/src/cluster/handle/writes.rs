@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Cluster;
-use crate::cluster::backlog::{Extent, advanced_group};
+use crate::cluster::backlog::Extent;
 use crate::cluster::request::{Request, SMALL_WRITE_BYTES};
 use crate::cluster::stream::OpenWrite;
 
@@ -68,7 +68,8 @@ impl Cluster {
     }
 
     fn drains(&self, request: &ClientRequest) -> bool {
-        advanced_group(request).is_some_and(|group| self.store.is_protected(group)) && {
+        let group = self.backlog.advanced_group(request);
+        group.is_some_and(|group| self.store.is_protected(group)) && {
             let log = Extent {
                 trimmed: self.store.trimmed(),
                 end: self.store.applied_term_and_end().1,

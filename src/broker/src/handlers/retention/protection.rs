@@ -111,29 +111,29 @@ pub(super) async fn watch(node: Proposing<Retention>) {
         let is_tight = is_tight(&node);
         let found = node.blocking(move |store| survey(store, &keys, now_ms, is_tight));
         // A round of deletion logs an index that cannot be read.
-        if let Ok(Ok((mut report, holder))) = found.await {
+        if let Ok(Ok((mut report, holders))) = found.await {
             if report.groups > 0 {
                 report.older_nodes = support::nodes_without(&node, Capability::KeepUnread);
             }
-            node.cluster.backlog.set_holder(holder);
+            node.cluster.backlog.set_holders(holders);
             *node.protection.write() = report;
         }
     }
 }
 
-/// Returns the findings in the replicated state, and a group that holds the log. May block.
+/// Returns the findings in the replicated state, and all groups that hold the log. May block.
 fn survey(
     store: &Store,
     keys: &RetentionConfig,
     now_ms: i64,
     is_tight: bool,
-) -> Result<(ProtectionReport, Option<String>), StoreError> {
+) -> Result<(ProtectionReport, BTreeSet<String>), StoreError> {
     let groups = store.protected_groups(|_| true).len() as u64;
     if groups == 0 {
         return Ok(Default::default());
     }
     let mut holding = store.groups_holding_the_log()?;
-    let holder = holding.first().cloned();
+    let holders = holding.iter().cloned().collect();
     let is_urgent = is_tight
         || keys.bytes.is_some_and(|kept| beyond_oldest(store) >= kept)
         || store.older_than(i64::from(keys.hours) * 3_600_000, now_ms)? > 0;
@@ -146,7 +146,7 @@ fn survey(
         broadcasting,
         older_nodes: Vec::new(),
     };
-    Ok((report, holder))
+    Ok((report, holders))
 }
 
 /// Returns the size of the log without its oldest segment, in bytes.
