@@ -114,12 +114,14 @@ impl Write {
 }
 
 /// Returns the disk space class of a command.
-pub(super) fn kind_of(command: &Command) -> WriteKind {
+pub(crate) fn kind_of(command: &Command) -> WriteKind {
     match command {
         // A request that frees space needs the session of its node.
         Command::Trim { .. } | Command::OpenSession { .. } => WriteKind::Reclaim,
         // After a restart, retention waits until the clock has resumed.
         Command::ResumeClock { .. } => WriteKind::Reclaim,
+        // A node that has returned to an older version ends the protection that fills the disk.
+        Command::AnnounceNode(_) => WriteKind::Reclaim,
         // The router has checked the space for a pop, which is larger for a protected group.
         Command::Pop(..) | Command::ForwardedPop(..) | Command::EnsureOffsets { .. } => {
             WriteKind::Reclaim

@@ -160,6 +160,9 @@ async fn the_last_space_belongs_to_the_group_that_holds_the_log() {
     }
     let to = cluster.connect(0).await;
     let count = fill(&to, 0).await;
+    // An orderly consumer sends its dead letter to the retry topic.
+    let letter = Message::new("%RETRY%pull", 0, "failed", "body");
+    call_ok(&to, send_request(&letter)).await;
     disks[0].fill_except(11 << 20);
     let commit = async || to.commit_offset("ahead", TOPIC, 0, 100).await;
     until("the other group waits", async || commit().await.is_err()).await;

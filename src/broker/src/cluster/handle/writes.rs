@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorumlog_api::{
     Caller, ClientRequest, ClientResponse, LogPoint, Owner, ProposeRequest, Refusal, Responder,
 };
+use quorumlog_protocol::names;
 use quorumlog_raft::{Refusal as LogRefusal, WriteKind};
 use quorumlog_store::Command;
 use quorumlog_store::format::codec;
@@ -59,12 +60,22 @@ impl Cluster {
         write_kind: WriteKind,
         request: &ClientRequest,
     ) -> Result<WriteKind, LogRefusal> {
-        match self.gate(write_kind) {
-            Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) if self.drains(request) => {
-                self.gate(WriteKind::Reclaim).map(|()| WriteKind::Reclaim)
-            }
-            gate => gate.map(|()| write_kind),
-        }
+        let gate = self.gate(write_kind).map(|()| write_kind);
+        let lower = match gate {
+            Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) => match request {
+                ClientRequest::Send(send) if self.is_kept_retry(&send.topic) => WriteKind::State,
+                _ if self.drains(request) => WriteKind::Reclaim,
+                _ => return gate,
+            },
+            _ => return gate,
+        };
+        self.gate(lower).map(|()| lower)
+    }
+
+    /// An orderly consumer passes a failed message only after its send to this topic has succeeded.
+    fn is_kept_retry(&self, topic: &str) -> bool {
+        let group = names::group_of(topic).filter(|_| names::is_retry_topic(topic));
+        group.is_some_and(|group| self.store.is_protected(group))
     }
 
     fn drains(&self, request: &ClientRequest) -> bool {

@@ -10,12 +10,13 @@ use quorumlog_store::format::codec;
 use super::Admin;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::request::Request;
-use crate::cluster::write::Write;
+use crate::cluster::write::{Write, kind_of};
 use crate::handlers::context::queue_limit;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint::write(
     RequestKind::Propose,
-    WriteKind::State,
+    // The handler checks the space that the command needs.
+    WriteKind::Reclaim,
     Audience::Node,
     &prepare,
     &|node, _, _| Ok(ClientResponse::Applied(node.store.applied_index())),
@@ -30,6 +31,7 @@ fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     {
         return Err(Cause::Denied.refusal("only the leader may propose this command"));
     }
+    node.cluster.check_space(kind_of(&command))?;
     // All other topics of a node are system topics, which must exist even above the limit.
     if matches!(&command, Command::EnsureTopic(topic) if is_retry_topic(&topic.name)) {
         let queues =
