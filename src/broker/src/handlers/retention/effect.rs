@@ -9,7 +9,7 @@
 //! background, so a rise of the free space within [`RETURN_WAIT`] still counts. After that time,
 //! another deletion is tried if a part of all missing space returns, or after a pause that grows
 //! exponentially. Both conditions get harder with each futile deletion, so the attempts cannot
-//! drain the log. A file keeps the shortfall across restarts.
+//! drain the log. Only a deletion above the threshold lengthens the pause. A file keeps the shortfall across restarts.
 
 use std::io;
 use std::path::Path;
@@ -56,41 +56,51 @@ pub enum DeletionEffect {
 /// The deletions since the last one that freed its space. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Shortfall {
+    /// The number of those deletions that happened above the threshold.
     deletions: u32,
     total: u64,
     latest: u64,
     /// The lowest free space since just before the latest deletion.
     lowest_free: u64,
+    /// Whether a part of the total has returned since. The disk may have filled again.
+    has_risen: bool,
 }
 
 impl Shortfall {
     /// Returns the shortfall after a deletion. `free` is the free space before that deletion.
-    fn after(earlier: Option<Shortfall>, freed: Freed, free: u64) -> Option<Shortfall> {
+    fn after(
+        earlier: Option<Shortfall>,
+        freed: Freed,
+        free: u64,
+        is_forced: bool,
+    ) -> Option<Shortfall> {
         let earlier = earlier.unwrap_or_default();
         (freed.returned < freed.allocated / RETURN_DIVISOR).then_some(Shortfall {
-            deletions: earlier.deletions.saturating_add(1),
+            deletions: earlier.deletions.saturating_add(is_forced.into()),
             total: earlier.total.saturating_add(freed.allocated),
             latest: freed.allocated,
             lowest_free: free,
+            has_risen: false,
         })
     }
 
     /// Returns the shortfall that remains with `free` bytes, at `age` after the latest deletion.
     fn observe(self, free: u64, age: Duration) -> Option<Shortfall> {
         let lowest_free = self.lowest_free.min(free);
-        let has_returned = age < RETURN_WAIT && free - lowest_free >= self.latest / RETURN_DIVISOR;
+        let rise = free - lowest_free;
+        let has_returned = age < RETURN_WAIT && rise >= self.latest / RETURN_DIVISOR;
         (!has_returned).then_some(Shortfall {
             lowest_free,
+            has_risen: self.has_risen || rise >= self.total / RETURN_DIVISOR,
             ..self
         })
     }
 
-    fn effect(self, free: u64, age: Duration) -> DeletionEffect {
+    fn effect(self, age: Duration) -> DeletionEffect {
         let pause = RETURN_WAIT.saturating_mul(PAUSE_FACTOR.saturating_pow(self.deletions));
-        let rise = free.saturating_sub(self.lowest_free);
         if age < RETURN_WAIT {
             DeletionEffect::Awaited
-        } else if age >= pause || rise >= self.total / RETURN_DIVISOR {
+        } else if age >= pause || self.has_risen {
             DeletionEffect::Frees
         } else {
             DeletionEffect::FreesNothing
@@ -143,9 +153,7 @@ impl EffectWatch {
         } else {
             DeletionEffect::Awaited
         };
-        let is_forced =
-            node.cluster.group.own_disk_percent() > node.live().retention.forced_percent;
-        if is_forced && !sabotage::on(Sabotage::FutileDeletionRepeated) {
+        if is_forced(node) && !sabotage::on(Sabotage::FutileDeletionRepeated) {
             effect
         } else {
             DeletionEffect::Frees
@@ -157,14 +165,15 @@ impl EffectWatch {
         let group = &node.cluster.group;
         let (freed, free) = (group.reader().freed(), group.disk_free());
         if freed != seen.freed {
-            seen.shortfall = Shortfall::after(seen.shortfall, freed.since(seen.freed), seen.free);
+            let latest = freed.since(seen.freed);
+            seen.shortfall = Shortfall::after(seen.shortfall, latest, seen.free, is_forced(node));
             seen.deleted_at = Instant::now();
         }
         (seen.freed, seen.free) = (freed, free);
         let age = seen.deleted_at.elapsed();
         let shortfall = seen.shortfall.and_then(|known| known.observe(free, age));
         seen.shortfall = shortfall;
-        shortfall.map_or(DeletionEffect::Frees, |known| known.effect(free, age))
+        shortfall.map_or(DeletionEffect::Frees, |known| known.effect(age))
     }
 
     /// Saves a shortfall that holds back forced deletion, and removes one that has ended.
@@ -173,7 +182,10 @@ impl EffectWatch {
         let first_position = node.cluster.group.reader().first_position();
         let (shortfall, saved_for) = {
             let seen = self.0.lock();
-            (seen.shortfall, seen.saved_for)
+            (
+                seen.shortfall.filter(|known| !known.has_risen),
+                seen.saved_for,
+            )
         };
         let saved = match shortfall {
             Some(shortfall) if holds_back && saved_for != Some(first_position) => Some(Saved {
@@ -207,6 +219,10 @@ impl EffectWatch {
         }
         true
     }
+}
+
+fn is_forced(node: &Context) -> bool {
+    node.cluster.group.own_disk_percent() > node.live().retention.forced_percent
 }
 
 /// Returns whether the voters on which a deletion has no effect are a majority. Their usage alone
@@ -256,7 +272,7 @@ mod tests {
                 allocated: 300,
                 returned,
             };
-            Shortfall::after(earlier, freed, 1_000)
+            Shortfall::after(earlier, freed, 1_000, true)
         })
     }
 
@@ -265,7 +281,7 @@ mod tests {
         // Columns: the bytes that each deletion returned, the free bytes at later seconds, and
         // the verdict at the last of them.
         type Row = (&'static [u64], &'static [(u64, u64)], DeletionEffect);
-        let table: [Row; 12] = [
+        let table: [Row; 13] = [
             (&[100], &[(0, 500)], Frees),
             (&[0, 0, 300], &[(0, 500)], Frees),
             (&[99], &[(39, 1_000)], Awaited),
@@ -276,6 +292,8 @@ mod tests {
             // The snapshot is removed, or another program removes a file of its own.
             (&[0, 0, 0], &[(50, 500), (60, 800)], Frees),
             (&[0, 0, 0], &[(50, 500), (60, 799)], FreesNothing),
+            // The disk fills again after the snapshot was removed.
+            (&[0, 0, 0], &[(50, 1_900), (60, 100)], Frees),
             (&[0], &[(159, 1_000)], FreesNothing),
             (&[0], &[(160, 1_000)], Frees),
             (&[0, 0], &[(639, 1_000)], FreesNothing),
@@ -287,10 +305,21 @@ mod tests {
             for &(seconds, free) in samples {
                 let age = Duration::from_secs(seconds);
                 shortfall = shortfall.and_then(|known| known.observe(free, age));
-                effect = shortfall.map_or(Frees, |known| known.effect(free, age));
+                effect = shortfall.map_or(Frees, |known| known.effect(age));
             }
             assert_eq!(effect, expected, "{returned:?} {samples:?}");
         }
+    }
+
+    #[test]
+    fn futile_deletions_below_the_threshold_cause_no_pause() {
+        let freed = Freed {
+            allocated: 300,
+            returned: 0,
+        };
+        let after = |earlier, _| Shortfall::after(earlier, freed, 1_000, false);
+        let shortfall = (0..8).fold(None, after).unwrap();
+        assert_eq!(shortfall.effect(RETURN_WAIT), Frees);
     }
 
     #[test]
