@@ -335,6 +335,23 @@ def test_a_change_during_the_upload_and_damage_fail_the_backup(groups, out):
     assert not (out / "store/linked").exists() and not schedule.verified()
 
 
+def test_later_damage_reaches_no_snapshot_after_a_change_of_the_host_name(groups, options, out):
+    node = start_broker(groups)
+    schedule = Schedule(out, node, repository=str(out / "store"), keep=1)
+    send(node, 14)
+    schedule.take()
+    # Like bit rot, this damage keeps the modification time.
+    segment = node.segments()[0]
+    before = segment.stat()
+    with open(segment, "r+b") as file:
+        os.pwrite(file.fileno(), b"damage", MIB)
+    os.utime(segment, ns=(before.st_atime_ns, before.st_mtime_ns))
+    schedule.take("unshare", "--uts", "sh", "-ec", 'hostname renamed; exec "$@"', "-")
+    [snapshot] = schedule.verified().values()
+    restored = empty_group(options, out, 1, mode=no_mode, **SMALL_SEGMENTS).nodes[0]
+    schedule.restore(restored, snapshot)
+
+
 def test_a_hung_upload_costs_no_message(network, groups, out):
     disk = out / "store/broker-a"
     disk.mkdir()
