@@ -37,6 +37,7 @@ fn change(cluster: &Cluster, key: &str, value: &str) -> String {
         "msgTraceTopicName" => "traces\ntraceTopicEnable=true",
         "defaultMessageRequestMode" => "POP",
         "brokerPermission" => "7",
+        "deadLetterReservedCount" => "1",
         "webShowMessages" => "true\nmetricsExporterType=PROM",
         "clusterSecretMode" => "permissive",
         "authorizationEnabled" => "true\nauthenticationEnabled=true",
