@@ -93,6 +93,8 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
 }
 
 fn transfer(args: &BackupArgs, from: &Path, to: &Path) -> Result<Summary, CliError> {
+    // A target inside the source is found by its path.
+    let [from, to] = &[from, to].map(resolved);
     let env = Env::real();
     let progress = &mut ProgressLine::of_log("copying");
     if !args.link {
@@ -103,6 +105,17 @@ fn transfer(args: &BackupArgs, from: &Path, to: &Path) -> Result<Summary, CliErr
         None => Links::default(),
     };
     recover::linked_backup(&env, from, to, &earlier, progress).map_err(failed)
+}
+
+/// Returns an absolute path without symbolic links. Its last component need not exist.
+fn resolved(path: &Path) -> PathBuf {
+    let of_parent = || {
+        let absolute = std::path::absolute(path).ok()?;
+        let parent = absolute.parent()?.canonicalize().ok()?;
+        Some(parent.join(absolute.file_name()?))
+    };
+    let found = path.canonicalize().ok().or_else(of_parent);
+    found.unwrap_or_else(|| path.into())
 }
 
 /// Checks that the backup fits. On the node's own disk, it must also respect the node's limits.
