@@ -142,6 +142,10 @@ impl Recovery {
         if source.is_some() && !is_copy {
             return Err(OfflineError::NotABackup(dir));
         }
+        // Another tool copies a linked backup in any order. Only the vote names its last segment.
+        if has(files, &dir, LINKS)? && !has(files, &dir, VOTE)? {
+            return Err(OfflineError::Incomplete(dir));
+        }
         if base_name(&owner.group) != base_name(&config.group) {
             return Err(OfflineError::OtherGroup {
                 dir,

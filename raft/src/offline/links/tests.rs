@@ -317,3 +317,16 @@ async fn a_copy_omits_the_checkpoints_of_a_log_that_was_truncated_meanwhile() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_partial_copy_of_a_linked_backup_is_not_restored() {
+    let site = Site::new(7).await;
+    site.link("backup", None).unwrap();
+    fs::remove_file(site.file("backup", 3)).unwrap();
+    fs::remove_file(site.path("backup/vote")).unwrap();
+    let result = site.recover("restored", Some("backup")).await;
+    assert!(
+        matches!(result, Err(OfflineError::Incomplete(_))),
+        "{result:?}"
+    );
+}
