@@ -20,7 +20,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::cluster::{ClusterSecret, PROTOCOL};
-use super::files::{self, HANDSHAKE_BYTE, TlsError};
+use super::files::{self, HANDSHAKE_BYTE, TlsError, Validity};
 use super::issuer::generate_key;
 use super::provider::provider;
 
@@ -52,8 +52,22 @@ struct Loaded {
     config: Arc<ServerConfig>,
     /// The same settings with the ALPN protocol `h2`, which gRPC clients require.
     http2: Arc<ServerConfig>,
-    /// The end of its validity, unless it is self-signed at startup.
-    expiry: Option<SystemTime>,
+    /// `None` if the certificate is self-signed at startup.
+    validity: Option<Validity>,
+}
+
+impl Loaded {
+    fn is_valid_at(&self, time: SystemTime) -> bool {
+        self.validity.is_none_or(|period| period.contains(time))
+    }
+}
+
+/// The last content of the certificate files.
+#[derive(Default)]
+struct Seen {
+    checksum: Option<u32>,
+    /// Their certificate, until it is in use.
+    waiting: Option<Loaded>,
 }
 
 /// Accepts the TLS connections of clients and of nodes.
@@ -98,7 +112,7 @@ impl Acceptor {
 
     /// Returns the time at which the configured certificate in use expires.
     pub fn expiry(&self) -> Option<SystemTime> {
-        self.loaded.read().as_ref()?.expiry
+        Some(self.loaded.read().as_ref()?.validity?.end)
     }
 
     /// Waits for the first byte of a connection, without consuming it.
@@ -159,38 +173,46 @@ impl Acceptor {
 
     /// Uses the certificate files for new connections whenever they change. Invalid files leave
     /// the previous certificate in use, because a renewal replaces two files one after the other.
+    /// A valid certificate also stays in use while its successor is not valid.
     pub async fn reload(self: Arc<Self>) -> Infallible {
         let has_files =
             self.settings.identity.is_some() || self.settings.client_authorities.is_some();
         if !has_files || self.settings.mode == TlsMode::Disabled {
             return std::future::pending().await;
         }
-        let mut seen = None;
+        let mut seen = Seen::default();
         loop {
-            let (acceptor, before) = (self.clone(), seen);
-            let checked = spawn_blocking(move || acceptor.reload_if_changed(before));
-            seen = checked.await.ok();
+            let acceptor = self.clone();
+            let checked = spawn_blocking(move || acceptor.reload_at(SystemTime::now(), seen));
+            seen = checked.await.unwrap_or_default();
             sleep(RELOAD_INTERVAL).await;
         }
     }
 
-    /// Loads the files unless their checksum is `seen`, and returns their checksum.
-    fn reload_if_changed(&self, seen: Option<u32>) -> u32 {
+    /// Loads the files if they have changed, and uses their certificate if it is no worse. Blocks.
+    fn reload_at(&self, now: SystemTime, mut seen: Seen) -> Seen {
         let identity = self.settings.identity.iter();
         let paths = identity.flat_map(|files| [&files.certificate, &files.key]);
         let paths = paths.chain(&self.settings.client_authorities);
         let contents = paths.map(|path| files::read(path).unwrap_or_default());
         let checksum = contents.fold(0, |sum, bytes| crc32c::crc32c_append(sum, &bytes));
-        if seen != Some(checksum) {
-            match load(&self.settings) {
-                Ok(loaded) => {
-                    *self.loaded.write() = Some(loaded);
-                    tracing::info!("loaded the TLS certificate");
-                }
-                Err(error) => tracing::warn!("the previous TLS certificate stays in use: {error}"),
-            }
+        if seen.checksum.replace(checksum) != Some(checksum) {
+            seen.waiting = load(&self.settings)
+                .inspect_err(|error| {
+                    tracing::warn!("the previous TLS certificate stays in use: {error}");
+                })
+                .ok();
         }
-        checksum
+        let mut used = self.loaded.write();
+        let has_valid = used.as_ref().is_some_and(|used| used.is_valid_at(now));
+        if let Some(next) = seen
+            .waiting
+            .take_if(|next| next.is_valid_at(now) || !has_valid)
+        {
+            *used = Some(next);
+            tracing::info!("loaded the TLS certificate");
+        }
+        seen
     }
 }
 
@@ -213,7 +235,7 @@ fn load(settings: &ServerTlsConfig) -> Result<Loaded, TlsError> {
         Some(paths) => files::identity(paths)?,
         None => self_signed().map_err(TlsError::settings)?,
     };
-    let expiry = settings.identity.as_ref().and(files::expiry(&chain));
+    let validity = settings.identity.as_ref().and(Validity::of(&chain));
     let mut provider = provider();
     let suites = provider
         .cipher_suites
@@ -244,15 +266,18 @@ fn load(settings: &ServerTlsConfig) -> Result<Loaded, TlsError> {
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(files::certified(
             chain, &key,
         )?)));
-    if expiry.is_some_and(|at| at < SystemTime::now()) {
+    let now = SystemTime::now();
+    if validity.is_some_and(|period| period.end < now) {
         tracing::warn!("the certificate in tls.server.certPath has expired; replace it");
+    } else if validity.is_some_and(|period| now < period.start) {
+        tracing::warn!("the certificate in tls.server.certPath is not valid yet; check the clocks");
     }
     let mut http2 = config.clone();
     http2.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Loaded {
         config: Arc::new(config),
         http2: Arc::new(http2),
-        expiry,
+        validity,
     })
 }
 
@@ -289,10 +314,47 @@ fn self_signed() -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_config::ClientTlsConfig;
+    use quorumlog_config::{ClientTlsConfig, IdentityFiles};
 
     use super::*;
     use crate::tls::client;
+    use crate::tls::issuer::Authority;
+
+    #[test]
+    fn a_valid_certificate_stays_in_use_while_its_successor_is_not_valid() {
+        let day = |number: u32| SystemTime::UNIX_EPOCH + number * Duration::from_secs(86_400);
+        // A certificate is valid from the day before its issue, and for 730 days.
+        for (issued, checks) in [
+            (10_002, &[(10_000, false), (10_001, true)][..]),
+            (9_000, &[(10_000, false)]),
+            (11_000, &[(10_730, false), (10_731, true)]),
+            (10_800, &[(10_800, true)]),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let files = IdentityFiles {
+                certificate: dir.path().join("certificate"),
+                key: dir.path().join("key"),
+                key_password: None,
+            };
+            let issue = |number| {
+                let (authority, _) = Authority::generate(day(number)).unwrap();
+                let issued = authority.issue(&["localhost".into()]).unwrap();
+                std::fs::write(&files.certificate, issued.certificate).unwrap();
+                std::fs::write(&files.key, issued.key).unwrap();
+            };
+            issue(10_000);
+            let mut config = SecurityConfig::default();
+            config.server_tls.identity = Some(files.clone());
+            let acceptor = Acceptor::new(&config).unwrap();
+            issue(issued);
+            let mut seen = Seen::default();
+            for &(now, is_replaced) in checks {
+                seen = acceptor.reload_at(day(now), seen);
+                let in_use = if is_replaced { issued } else { 10_000 };
+                assert_eq!(acceptor.expiry(), Some(day(in_use + 730)), "{issued} {now}");
+            }
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_has_ten_seconds_for_its_handshake() {

@@ -122,13 +122,43 @@ pub(super) fn certified(
     Ok(CertifiedKey::new(chain, signer))
 }
 
-/// Returns the earliest end of validity in a chain.
-pub(super) fn expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
-    let parsed = chain
-        .iter()
-        .filter_map(|der| x509_cert::Certificate::from_der(der).ok());
-    let ends = parsed.map(|cert| cert.tbs_certificate.validity.not_after.to_unix_duration());
-    Some(UNIX_EPOCH + ends.min()?)
+/// The period in which all certificates of a chain are valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
+    /// The latest `notBefore`.
+    pub start: SystemTime,
+    /// The earliest `notAfter`.
+    pub end: SystemTime,
+}
+
+impl Validity {
+    /// Returns `None` if the text has no valid certificate in PEM.
+    pub fn of_pem(text: &str) -> Option<Validity> {
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        Validity::of(&chain.ok()?)
+    }
+
+    pub(super) fn of(chain: &[CertificateDer<'_>]) -> Option<Validity> {
+        let parsed = chain
+            .iter()
+            .filter_map(|der| x509_cert::Certificate::from_der(der).ok());
+        let periods = parsed.map(|certificate| {
+            let period = certificate.tbs_certificate.validity;
+            Validity {
+                start: UNIX_EPOCH + period.not_before.to_unix_duration(),
+                end: UNIX_EPOCH + period.not_after.to_unix_duration(),
+            }
+        });
+        periods.reduce(|one, other| Validity {
+            start: one.start.max(other.start),
+            end: one.end.min(other.end),
+        })
+    }
+
+    /// Returns whether a client whose clock shows `time` accepts the period.
+    pub fn contains(&self, time: SystemTime) -> bool {
+        (self.start..=self.end).contains(&time)
+    }
 }
 
 /// Returns the time at which the earliest certificate in a PEM file expires. Blocks.
@@ -137,5 +167,6 @@ pub(super) fn expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
 ///
 /// Fails if the file cannot be read or has no valid certificate.
 pub fn certificate_expiry(path: &Path) -> Result<SystemTime, TlsError> {
-    expiry(&certificates(path)?).ok_or_else(|| invalid_certificate(path))
+    let validity = Validity::of(&certificates(path)?);
+    Ok(validity.ok_or_else(|| invalid_certificate(path))?.end)
 }

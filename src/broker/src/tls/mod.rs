@@ -15,5 +15,5 @@ mod provider;
 pub use self::acceptor::{Accepted, Acceptor, Transport};
 pub use self::client::{certificate_covers, connect, connector};
 pub use self::cluster::{ClusterSecret, generate_secret};
-pub use self::files::{TlsError, certificate_expiry};
+pub use self::files::{TlsError, Validity, certificate_expiry};
 pub use self::net::SecureNet;
