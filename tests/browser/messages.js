@@ -151,7 +151,7 @@ test("messages", async t => {
   await t.test("a Chinese browser gets every view in Chinese, and can switch", async t => {
     const { page, says, pictures } = await open(t, node.url, dir, { locale: "zh-CN" });
     // Names from clients and from the configuration, paths, and terms that are not translated.
-    const names = /\/\S+\/drill|\b(orders?|parcels?|van|late|sent|refunds|quorumlog|metrics|ms|report\.json)\b/g;
+    const names = /\/\S+\/drill|\b(orders?|parcels?|van|late|sent|refunds|quorumlog|dev|metrics|ms|report\.json)\b/g;
     const data = "code, pre, td:first-child, .legend a, footer nav, noscript, #audit, #nodes > p";
     for (const [name, query, pattern] of [
       ["overview", "", "健康.*已同步.*没有演练报告"],

@@ -28,6 +28,16 @@ test("the page", async t => {
     await page.keyboard.press("Tab");
   };
 
+  await t.test("loading", async () => {
+    const withhold = () => {};
+    await page.route("**/page/now*", withhold);
+    await page.reload();
+    await says("#health", "Loading");
+    await page.unroute("**/page/now*", withhold);
+    await page.reload();
+    await says(".node.leader", "version\\s+\\d+\\.\\d+");
+  });
+
   await t.test("empty", async () => {
     await says("#health", `Healthy.*${leader.name} leads, 3 of 3 in sync`);
     await says("main", "None since.*No consumer group is behind.*median no sends.*This node has no report");

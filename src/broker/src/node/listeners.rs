@@ -137,6 +137,7 @@ impl BoundPorts {
     ) -> Result<(), StartError> {
         let tls = self.tls.clone();
         tasks.spawn("TLS reload", async { match tls.reload().await {} });
+        router.node.status.watch_certificate(&self.tls);
         if let Some(site) = self.site {
             site.attach(&router.node);
         }

@@ -208,6 +208,9 @@ pub struct NodeReport {
     pub configured_peers: BTreeSet<String>,
     /// On the node that takes the scheduled backups: their state. Version 1.1.0 sends none.
     pub backup: Option<BackupStatus>,
+    /// On a data node with a certificate: its expiry, in seconds since the Unix epoch. Version
+    /// 1.1.0 sends none.
+    pub certificate_expiry_seconds: Option<u64>,
 }
 
 /// The file `backup-status`, which the scheduled backup writes into the data directory.

@@ -1,7 +1,8 @@
 //! The state of status reporting.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::UNIX_EPOCH;
 
 use parking_lot::{Mutex, RwLock};
 
@@ -10,6 +11,7 @@ use super::backlog::WitnessSpaces;
 use super::health::BackupStatus;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::retention::Retention;
+use crate::tls::Acceptor;
 
 /// The findings of leader placement.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +36,8 @@ pub struct Reporting {
     pub(super) address_watch: AddressWatch,
     /// The last known state of the scheduled backup, if this node takes it.
     pub(super) backup: Mutex<Option<BackupStatus>>,
+    /// The TLS settings of the client ports, once they are open.
+    tls: OnceLock<Arc<Acceptor>>,
 }
 
 impl_feature!(Reporting);
@@ -47,9 +51,20 @@ impl Reporting {
             witness_spaces: Arc::default(),
             address_watch: AddressWatch::default(),
             backup: Mutex::default(),
+            tls: OnceLock::new(),
             context,
             retention,
         }
+    }
+
+    /// Adds the certificate of the client ports to all later reports.
+    pub(crate) fn watch_certificate(&self, tls: &Arc<Acceptor>) {
+        self.tls.get_or_init(|| tls.clone());
+    }
+
+    pub(super) fn certificate_expiry_seconds(&self) -> Option<u64> {
+        let expiry = self.tls.get()?.expiry()?;
+        Some(expiry.duration_since(UNIX_EPOCH).ok()?.as_secs())
     }
 
     /// Records a health probe from the keepalived of this machine.

@@ -7,6 +7,8 @@ import { bytes, date, facts, h, meter, note, number, span } from "./parts.js";
 const REMOTE_LAG_SECONDS = 60;
 // The longest time for which a response to the leader shows that a connected replica runs.
 const SLOW_RESPONSE_MS_MAX = 10_000;
+// The threshold of the alert on the certificate.
+const CERTIFICATE_WARNING_MS = 14 * 86400e3;
 
 export function nodes(group) {
   const leader = group.members.find(member => member.name === group.leader);
@@ -32,6 +34,13 @@ export const roleName = role => ROLES[role] ?? role;
 function growth({ available_bytes, seconds_left }) {
   if (available_bytes === 0) return h("b.bad.toned", t("no further"));
   return [t("by {0}", bytes(available_bytes)), seconds_left != null && [", ", h("b.warn.toned", t("for {0}", span(1000 * seconds_left)))]];
+}
+
+function expiry({ certificate_expiry_seconds, now_ms }) {
+  const left = 1000 * certificate_expiry_seconds - now_ms;
+  if (left < 0) return h("b.bad.toned", t("expired {0} ago", span(-left)));
+  const text = t("expires in {0}", span(left));
+  return left < CERTIFICATE_WARNING_MS ? h("b.warn.toned", text) : text;
 }
 
 // Returns whether `name` is a replica that responds to the leader. The health report applies
@@ -69,6 +78,8 @@ function node({ name, broker_id, address, report, in_maintenance, is_witness }, 
     [report.witness ? t("tail") : t("log")]: [report.damaged_segments > 0 && h("b.bad.toned", t("damaged: ")), bytes(report.witness?.bytes ?? report.end_position - report.first_position)],
     [t("can grow")]: report.witness && growth(report.witness),
     [t("uptime")]: span(report.now_ms - report.started_ms),
+    [t("version")]: report.version,
+    [t("certificate")]: report.certificate_expiry_seconds != null && expiry(report),
     [t("disk")]: report.lacks_inodes ? h("b.bad.toned", t("too few free inodes")) : [report.disk_full && h("b.bad.toned", t("full: ")), report.disk_bytes > 0 ? t("{0} % used, {1} free", Math.ceil(100 * used), bytes(report.disk_free)) : t("unknown")],
   }), report.disk_bytes > 0 && meter(used, report.disk_full ? "bad" : "plain"));
 }
