@@ -32,6 +32,7 @@ pub(super) const KEEPALIVED_CONF: &str = "keepalived.conf";
 pub(super) const BACKUP_TIMER: &str = "backup/quorumlog-backup.timer";
 pub(super) const ADMIN_FILE: &str = "security/admin.json";
 pub(super) const SERVER_CERTIFICATE: &str = "security/server.pem";
+pub(super) const SERVER_KEY: &str = "security/server.key";
 
 /// The texts of a host's files, by their names in its folder. The script `install` maps the names
 /// to the paths on the machine.
@@ -161,7 +162,7 @@ fn keepalived(group: &Group, node: &Node, address: &str) -> String {
     file.text()
 }
 
-fn http_address(node: &Node) -> String {
+pub(super) fn http_address(node: &Node) -> String {
     format!("{}:{}", node.config.broker_host, node.http_port)
 }
 

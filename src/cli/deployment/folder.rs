@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use quorumlog_broker::tls::Acceptor;
 use quorumlog_broker::tls::issuer::certificate_hosts;
@@ -43,6 +44,8 @@ pub(super) struct Folder {
     pub description: Description,
     /// The secrets, the certificates and the base files.
     pub sources: Entries,
+    /// The time of this machine at which the present command has issued the certificate.
+    pub issued: Option<SystemTime>,
 }
 
 /// Reads a text. Comments may have another encoding; the parser rejects such a value.
@@ -93,6 +96,7 @@ impl Folder {
             dir: secure::absolute_path(dir)?,
             description,
             sources,
+            issued: None,
         };
         Draft::new(Path::new(SECRET_KEYS), folder.text(SECRET_KEYS))?;
         // The error omits the key, which may be a part of a secret.
@@ -122,6 +126,11 @@ impl Folder {
         self.sources.get(name.as_ref()).map_or("", Content::text)
     }
 
+    /// Returns whether a host with this private key belongs to the folder's cluster.
+    pub fn owns(&self, key: &str) -> bool {
+        key == self.text("node/server.key")
+    }
+
     /// Returns the sorted paths of the folders in `parent`.
     pub fn host_folders(&self, parent: &str) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.path(parent))
@@ -148,14 +157,19 @@ impl Folder {
     }
 
     /// Issues the certificate again, in memory, if that is requested or if it lacks a host.
-    pub fn update_certificate(&mut self, is_requested: bool) -> Result<(), FolderError> {
+    pub fn update_certificate(
+        &mut self,
+        is_requested: bool,
+        now: SystemTime,
+    ) -> Result<(), FolderError> {
         let named = certificate_hosts(&self.path(CERTIFICATE))?;
         let hosts = self.description.hosts();
         if is_requested || hosts.iter().any(|host| !named.contains(host)) {
             if !self.path(CA_KEY).exists() {
                 return Err(FolderError::NoAuthority);
             }
-            let certificate = secure::reissue(Path::new(&self.dir), &hosts)?;
+            let certificate = secure::reissue(Path::new(&self.dir), &hosts, now)?;
+            self.issued = Some(now);
             self.sources
                 .insert(CERTIFICATE.into(), Content::Public(certificate));
             return Ok(());

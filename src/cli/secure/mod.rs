@@ -217,13 +217,13 @@ pub(super) fn create_directory(dir: &Path, entries: &Entries) -> Result<(), Secu
 }
 
 /// Returns a new certificate for the nodes' key, which also names the `added` hosts.
-pub(super) fn reissue(dir: &Path, added: &[String]) -> Result<String, TlsError> {
+pub(super) fn reissue(dir: &Path, added: &[String], now: SystemTime) -> Result<String, TlsError> {
     let files = |dir: &Path, certificate, key| IdentityFiles {
         certificate: dir.join(certificate),
         key: dir.join(key),
         key_password: None,
     };
-    let authority = Authority::load(&files(dir, CA_CERTIFICATE, CA_KEY), SystemTime::now())?;
+    let authority = Authority::load(&files(dir, CA_CERTIFICATE, CA_KEY), now)?;
     let server = files(
         &dir.join(NODE),
         security_dir::CERTIFICATE,
@@ -235,7 +235,7 @@ pub(super) fn reissue(dir: &Path, added: &[String]) -> Result<String, TlsError> 
 /// Replaces only the certificate, so that a node never reads a key that does not match it.
 fn renew(dir: &Path, added: &[String]) -> Result<(), SecureError> {
     let certificate = dir.join(NODE).join(security_dir::CERTIFICATE);
-    secret::replace(&certificate, &reissue(dir, added)?)?;
+    secret::replace(&certificate, &reissue(dir, added, SystemTime::now())?)?;
     println!(
         "{}\nCopy {} to the securityDir of every node. No restart is needed.",
         describe(&certificate)?,

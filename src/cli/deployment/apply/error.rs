@@ -39,6 +39,34 @@ pub(super) enum ApplyError {
          admin, or pass --renew-certificate"
     )]
     OldCertificate(String),
+    #[error("node/server.pem has no certificate. Restore it from another admin, or from a host")]
+    NoCertificate,
+    #[error(
+        "the certificate is valid from {start} to {end}, but the hosts have the time {now}. \
+         If that time is right, pass --renew-certificate"
+    )]
+    InvalidCertificate {
+        start: String,
+        end: String,
+        now: String,
+    },
+    #[error(
+        "this machine has the time {own}, but the hosts have {hosts}. Clients could reject a \
+         certificate from this machine. Correct the clocks, and repeat the command"
+    )]
+    WrongClock { own: String, hosts: String },
+    #[error(
+        "--skip names most hosts of {0}, or all its data nodes. Use --render-only, and run the \
+         script `install` of a host's folder on that host"
+    )]
+    TooManySkipped(String),
+    #[error(
+        "a change of the voters needs the host of {0}. Restore its SSH access, or replace that \
+         machine first: docs/guides/changes.md#replace-a-machine"
+    )]
+    NeedsHost(String),
+    #[error("the hosts keep changing during this run. Check `quorumlog status`, and repeat it")]
+    Unsteady,
     #[error(
         "{0} has no automatic failover, so a restart stops writes. Follow \
          docs/guides/runbooks.md#restart-a-group with the files from --render-only"
@@ -112,8 +140,9 @@ pub(super) enum ApplyError {
     )]
     NotReady { node: String, cause: String },
     #[error(
-        "{group} is not healthy: {cause}\nCheck the firewall, and `journalctl -u quorumlog -u \
-         keepalived` on the hosts. Then repeat the command"
+        "the hosts have their changes, but {group} is not healthy: {cause}\nIf a node or the group \
+         address is unreachable, check the firewall, and `journalctl -u quorumlog -u keepalived` \
+         on the hosts. Then repeat the command"
     )]
     Unhealthy { group: String, cause: String },
 }

@@ -12,6 +12,7 @@ use super::step::{Action, Step};
 use super::survey::{Survey, Target, addresses, leader};
 use crate::args;
 use crate::deployment::files::HostFiles;
+use crate::deployment::nodes::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which a wait shows its reason.
@@ -241,31 +242,40 @@ impl Executor<'_> {
     fn await_health(&mut self) -> Result<(), ApplyError> {
         let wanted = &self.survey.wanted;
         let group_address = &wanted.group.first_data_node().config.group_address;
+        let name = self.name();
         let obstacle = self.wait(|executor, report| {
+            let health = &report.health;
             // Waiting does not cure a firewall that blocks VRRP.
-            if report
-                .health
+            if health
                 .reasons
                 .iter()
                 .any(|reason| reason.code == "several_holders")
             {
-                for (host, files) in &wanted.files {
+                for Node { host, .. } in &wanted.group.nodes {
+                    let files = &wanted.files[host];
                     executor.machines.run(host, Script::Verify, files)?;
                 }
             }
-            if report.health.state != State::Healthy {
-                return Ok(Some(report.health.summary.clone()));
+            let mut nodes = wanted.group.nodes.iter().map(Target::of);
+            let lacks_only_skipped = !wanted.skipped.is_empty()
+                && health.state == State::Degraded
+                && nodes.all(|node| node.is_in_sync(report));
+            if health.state != State::Healthy && !lacks_only_skipped {
+                return Ok(Some(health.to_string()));
             }
             let failure = group_address
                 .iter()
                 .find_map(|address| executor.machines.report(address).err());
+            if failure.is_none() {
+                executor.machines.show(&match health.state {
+                    State::Healthy => format!("{name} is healthy"),
+                    _ => format!("{name} is {health}"),
+                });
+            }
             Ok(failure.map(|error| error.to_string()))
         })?;
         obstacle.map_or(Ok(()), |cause| {
-            Err(ApplyError::Unhealthy {
-                group: self.name(),
-                cause,
-            })
+            Err(ApplyError::Unhealthy { group: name, cause })
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Everything that `apply` can see and do outside its folder. Tests replace it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorumlog_broker::handlers::status::health::GroupReport;
 use quorumlog_config::live::Values;
@@ -14,6 +14,7 @@ use crate::deployment::files::{BROKER_CONF, HostFiles};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Script {
     Check,
+    Certificate,
     Package,
     Copy,
     Start,
@@ -75,6 +76,8 @@ pub(super) struct Host {
     pub last_installed: Option<String>,
     /// The version of the installed Debian package.
     pub package: Option<String>,
+    /// The machine's time at the observation.
+    pub clock: Option<SystemTime>,
     pub facts: BTreeSet<Fact>,
 }
 
@@ -104,8 +107,9 @@ impl Host {
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum HostError {
     #[error(
-        "cannot run commands on {host}: {cause}\nCheck `ssh {host} sudo -n true`. If the machine \
-         is lost, see docs/guides/changes.md#replace-a-machine"
+        "cannot run commands on {host}: {cause}\nCheck `ssh {host} sudo -n true`. To change \
+         only the other machines, pass --skip {host}. If the machine is lost, see \
+         docs/guides/changes.md#replace-a-machine"
     )]
     Unreachable { host: String, cause: String },
     #[error("another run holds the lock of {host}: {holder}. Wait for it, or end that process")]
@@ -116,7 +120,7 @@ pub(super) enum HostError {
 
 /// All methods block.
 pub(super) trait Machines {
-    /// Locks a host until the end of the run, and returns its state.
+    /// Returns the state of a host, and locks the host until the end of the run.
     fn observe(&mut self, host: &str) -> Result<Host, HostError>;
 
     /// Returns whether the lock of an observed host is still held.

@@ -3,6 +3,7 @@
 //! `survey` observes, `rules` and `plan` decide, and `execute` acts. A run keeps no state of its
 //! own, so the next run continues after any interruption.
 
+mod certificate;
 mod error;
 mod execute;
 mod machines;
@@ -16,7 +17,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorumlog_broker::client::Connector;
 use quorumlog_broker::handlers::status::backup;
@@ -25,12 +26,14 @@ use quorumlog_config::ClientConfig;
 use self::error::ApplyError;
 use self::execute::{Waits, execute};
 use self::machines::{Fact, Machines, Script};
+use self::plan::Plan;
 use self::rules::Decisions;
 use self::ssh::Ssh;
 use self::step::{Action, Step};
 use self::survey::{Survey, survey};
 use super::checks::checked_groups;
 use super::convert::convert;
+use super::error::FolderError;
 use super::files;
 use super::folder::{Folder, PROMETHEUS_PASSWORD};
 use crate::args::Confirm;
@@ -39,15 +42,14 @@ use crate::error::{CliError, CliResult};
 use crate::secure::{CA_CERTIFICATE, CLIENT};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// The number of plans in one run. All except the last are partial.
+const STAGES_MAX: usize = 3;
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Example:\n  quorumlog apply prod --dry-run")]
 pub(crate) struct ApplyArgs {
     /// The directory from `quorumlog init`, with the description cluster.yaml
     dir: PathBuf,
-    /// Issue and install a new certificate; no node restarts
-    #[arg(long)]
-    renew_certificate: bool,
     /// Only update the files in the directory, for other deployment tools
     #[arg(long, conflicts_with = "dry_run")]
     render_only: bool,
@@ -72,7 +74,7 @@ pub(crate) fn run(args: &ApplyArgs, client_config: Option<PathBuf>) -> CliResult
     let mut folder = Folder::open(&args.dir).map_err(CliError::of)?;
     let groups = checked_groups(&folder).map_err(CliError::of)?;
     folder
-        .update_certificate(args.renew_certificate)
+        .update_certificate(args.decisions.renew_certificate, SystemTime::now())
         .map_err(CliError::of)?;
     if args.render_only {
         folder
@@ -111,22 +113,47 @@ fn apply(
     package: Option<&str>,
     machines: &mut dyn Machines,
 ) -> Result<(), CliError> {
-    let refused = |error| CliError::new(format!("{error}\nNothing was changed."));
-    let surveys = survey(folder, machines).map_err(refused)?;
-    let steps = plan::plan(&surveys, package, &args.decisions).map_err(refused)?;
-    let (checks, steps) = steps.split_at(
-        steps.partition_point(|step| matches!(step.action, Action::Run(Script::Check, _))),
-    );
-    execute(checks, &surveys, &args.waits, machines).map_err(refused)?;
-    machines.show(&describe(steps, &surveys));
-    if args.confirm.dry_run {
-        return Ok(());
+    for stage in 0..STAGES_MAX {
+        let (surveys, plan) = prepare(args, folder, package, machines).map_err(|error| {
+            let result = match stage {
+                0 => "Nothing was changed.",
+                _ => "Only the steps above were taken.",
+            };
+            CliError::new(format!("{error}\n{result}"))
+        })?;
+        machines.show(&describe(&plan, &surveys));
+        if args.confirm.dry_run {
+            return Ok(());
+        }
+        let mut steps = plan.steps.iter();
+        let confirm = args
+            .confirm
+            .only_if(steps.any(|step| needs_confirmation(step, &surveys)));
+        confirm.ask(false, &(), "take the steps above")?;
+        store_files(folder, machines).map_err(CliError::of)?;
+        execute(&plan.steps, &surveys, &args.waits, machines).map_err(CliError::of)?;
+        if !plan.is_partial {
+            return conclude(folder, &plan.steps, &surveys, machines).map_err(CliError::of);
+        }
     }
-    let confirm = args
-        .confirm
-        .only_if(steps.iter().any(|step| needs_confirmation(step, &surveys)));
-    confirm.ask(false, &(), "take the steps above")?;
-    let rendered = files::render(folder, &checked_groups(folder).map_err(CliError::of)?);
+    Err(CliError::of(ApplyError::Unsteady))
+}
+
+/// Returns a plan whose checks have passed. Changes nothing.
+fn prepare(
+    args: &ApplyArgs,
+    folder: &Folder,
+    package: Option<&str>,
+    machines: &mut dyn Machines,
+) -> Result<(Vec<Survey>, Plan), ApplyError> {
+    let surveys = survey(folder, &args.decisions.skip, machines)?;
+    let plan = plan::plan(folder, &surveys, package, &args.decisions)?;
+    execute(&plan.checks, &surveys, &args.waits, machines)?;
+    Ok((surveys, plan))
+}
+
+fn store_files(folder: &Folder, machines: &mut dyn Machines) -> Result<(), FolderError> {
+    let rendered = files::render(folder, &checked_groups(folder)?);
     let is_outdated = |name: &&PathBuf| {
         std::fs::read_to_string(folder.path(name)).ok().as_deref() != Some(rendered[*name].text())
     };
@@ -134,28 +161,41 @@ fn apply(
         .keys()
         .filter(is_outdated)
         .any(|name| name.starts_with("prometheus"));
-    folder.store(&rendered).map_err(CliError::of)?;
+    folder.store(&rendered)?;
     if changes_monitoring {
         machines.show(
             "note: the files in prometheus/ have changed. Copy them to Prometheus, and reload it",
         );
     }
-    execute(steps, &surveys, &args.waits, machines).map_err(CliError::of)?;
+    Ok(())
+}
+
+/// Records the groups that have worked, and names the work that remains for the operator.
+fn conclude(
+    folder: &Folder,
+    steps: &[Step],
+    surveys: &[Survey],
+    machines: &mut dyn Machines,
+) -> Result<(), FolderError> {
     for step in steps
         .iter()
         .filter(|step| step.action == Action::AwaitHealth)
     {
         let survey = &surveys[step.group];
         let name = &survey.wanted.group.description.name;
-        folder.mark_formed(name).map_err(CliError::of)?;
-        machines.show(&format!("{name} is healthy"));
+        folder.mark_formed(name)?;
         if step.group > 0 && !rules::has_formed(survey) {
             let file = files::quoted(&format!("{}/groups.conf", folder.dir));
             machines.show(&format!(
-                "To give it the topics and the users, run: \
+                "To give {name} the topics and the users, run: \
                  quorumlog broker-group add {name} --config {file}"
             ));
         }
+    }
+    for node in surveys.iter().flat_map(|survey| &survey.wanted.skipped) {
+        machines.show(&format!(
+            "{node} was left out. When that machine returns, repeat the command without --skip"
+        ));
     }
     Ok(())
 }
@@ -163,7 +203,7 @@ fn apply(
 fn needs_confirmation(step: &Step, surveys: &[Survey]) -> bool {
     let host = surveys[step.group].observed.hosts.get(&step.node.host);
     match step.action {
-        Action::Run(Script::Copy | Script::Reload | Script::Restart, _) => {
+        Action::Run(Script::Certificate | Script::Copy | Script::Reload | Script::Restart, _) => {
             host.is_some_and(|host| host.has(Fact::Runs))
         }
         // Someone may have stopped the node on purpose, as after the loss of its site.
@@ -176,9 +216,10 @@ fn needs_confirmation(step: &Step, surveys: &[Survey]) -> bool {
     }
 }
 
-fn describe(steps: &[Step], surveys: &[Survey]) -> String {
+fn describe(plan: &Plan, surveys: &[Survey]) -> String {
     let mut lines = Vec::new();
-    let changes = steps
+    let changes = plan
+        .steps
         .iter()
         .filter_map(|step| Some((step.title()?, &step.details)));
     for (number, (title, details)) in (1..).zip(changes) {
@@ -194,6 +235,9 @@ fn describe(steps: &[Step], surveys: &[Survey]) -> String {
         }
         .into(),
     );
+    if plan.is_partial {
+        lines.push("The rest of the plan depends on these steps, and follows them.".into());
+    }
     for Survey {
         wanted, observed, ..
     } in surveys

@@ -3,59 +3,99 @@
 //! Every phase covers all groups before the next phase begins:
 //!
 //! 1. Check all hosts.
-//! 2. Bring back the nodes that an earlier run has left in maintenance, or that are stopped.
-//! 3. Install everything that needs no restart, and let the nodes list the joining peers. A new
+//! 2. Install the certificate, because all later phases need a login.
+//! 3. Bring back the nodes that an earlier run has left in maintenance, or that are stopped.
+//! 4. Install everything that needs no restart, and let the nodes list the joining peers. A new
 //!    name server thus has the registrations of all groups before it can get the group address.
-//! 4. Add the new voters, and then remove the old voters.
-//! 5. Let the nodes drop the removed peers.
-//! 6. Restart one node at a time, and start the stopped groups.
-//! 7. Wait until each group is healthy.
+//! 5. Add the new voters, and then remove the old voters.
+//! 6. Let the nodes drop the removed peers.
+//! 7. Restart one node at a time, and start the stopped groups.
+//! 8. Wait until each group is healthy.
+//!
+//! The state of a group can be unknown until its nodes have a valid certificate. The plan is then
+//! partial, and the run surveys the machines again after it.
 //!
 //! A key that needs a restart reaches a host only in its maintenance. A wrong key therefore stops
 //! at most one node, even if all machines reboot.
 
 use std::collections::BTreeMap;
 
+use super::certificate;
 use super::error::ApplyError;
 use super::machines::{Fact, FileOrigin, Host, Script};
 use super::rules::{self, Decisions, differences, joins};
 use super::step::{Action, Loaded, Step};
 use super::survey::{RETIRED_IDS, Rendered, Survey, Target};
 use crate::deployment::draft::{Draft, properties};
-use crate::deployment::files::{ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles, KEEPALIVED_CONF};
+use crate::deployment::files::{
+    ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles, KEEPALIVED_CONF, SERVER_CERTIFICATE,
+    SERVER_KEY, http_address,
+};
+use crate::deployment::folder::Folder;
 use crate::deployment::nodes::Node;
+use crate::secure::CA_CERTIFICATE;
+
+pub(super) struct Plan {
+    /// The steps that change nothing. They precede the confirmation.
+    pub checks: Vec<Step>,
+    pub steps: Vec<Step>,
+    /// Whether the remaining steps depend on the result of these steps.
+    pub is_partial: bool,
+}
 
 /// Returns the steps in order. `package` is the version that all hosts must have.
 pub(super) fn plan(
+    folder: &Folder,
     surveys: &[Survey],
     package: Option<&str>,
     decisions: &Decisions,
-) -> Result<Vec<Step>, ApplyError> {
+) -> Result<Plan, ApplyError> {
+    certificate::check(folder, surveys)?;
     let mut phases: [Vec<Step>; PHASES] = Default::default();
+    let mut is_partial = false;
     for (group, survey) in surveys.iter().enumerate() {
-        rules::check(survey, decisions)?;
+        rules::check_files(survey, decisions)?;
         rules::check_package(survey, package)?;
         let mut planner = Planner {
             group,
             survey,
             package,
+            decisions,
             hosts: survey.observed.hosts.clone(),
             loaded: BTreeMap::new(),
             phase: Phase::Check,
             phases: &mut phases,
         };
         planner.on_all(Script::Check);
-        match survey.observed.report {
-            Some(_) => planner.change_group()?,
-            None => planner.start_group(decisions.no_start)?,
+        let renews = planner.renew(folder.text(CA_CERTIFICATE));
+        if renews && survey.observed.report.is_none() && rules::has_formed(survey) {
+            is_partial = true;
+            continue;
+        }
+        match planner.converge() {
+            // The next plan returns this refusal. It must not let the certificate expire.
+            Err(_) if renews && decisions.renew_certificate => is_partial = true,
+            result => result?,
         }
     }
-    Ok(phases.into_iter().flatten().collect())
+    let last = if is_partial {
+        Phase::Prepare
+    } else {
+        Phase::Verify
+    };
+    let mut phases = phases.into_iter().take(last as usize + 1);
+    Ok(Plan {
+        checks: phases.next().expect("the checks are the first phase"),
+        steps: phases.flatten().collect(),
+        is_partial,
+    })
 }
 
 #[derive(Clone, Copy)]
 enum Phase {
     Check,
+    /// The last phase of a partial plan.
+    Prepare,
     Resume,
     ListPeers,
     ChangeVoters,
@@ -70,6 +110,7 @@ struct Planner<'a> {
     group: usize,
     survey: &'a Survey,
     package: Option<&'a str>,
+    decisions: &'a Decisions,
     /// The hosts as they will be after the steps so far.
     hosts: BTreeMap<String, Host>,
     /// The configuration that the steps so far make a host load.
@@ -79,7 +120,45 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    fn start_group(&mut self, only_installs: bool) -> Result<(), ApplyError> {
+    /// Gives the running nodes the folder's certificate. Returns whether a node has lacked it.
+    fn renew(&mut self, authority: &str) -> bool {
+        let interim = &self.survey.interim;
+        let mut renews = false;
+        self.phase = Phase::Prepare;
+        for node in interim.group.nodes.iter().filter(|node| node.is_secured) {
+            let wanted = &interim.files[&node.host];
+            let text = &wanted[SERVER_CERTIFICATE];
+            let host = self.host(node);
+            if !host.has(Fact::Runs)
+                || host.file(SERVER_KEY) != wanted[SERVER_KEY]
+                || host.file(SERVER_CERTIFICATE) == text.as_str()
+            {
+                continue;
+            }
+            let mut files = HostFiles::from([(SERVER_CERTIFICATE.into(), text.clone())]);
+            host.files.extend(files.clone());
+            host.origins
+                .insert(SERVER_CERTIFICATE.into(), FileOrigin::Recorded);
+            if certificate::can_verify(host, text) {
+                let url = format!("https://{}/livez", http_address(node));
+                files.insert("url".into(), url);
+                files.insert(CA_CERTIFICATE.into(), authority.into());
+            }
+            self.push(node, Action::Run(Script::Certificate, files));
+            renews = true;
+        }
+        renews
+    }
+
+    fn converge(&mut self) -> Result<(), ApplyError> {
+        rules::check_group(self.survey, self.decisions)?;
+        match self.survey.observed.report {
+            Some(_) => self.change_group(),
+            None => self.start_group(),
+        }
+    }
+
+    fn start_group(&mut self) -> Result<(), ApplyError> {
         let wanted = &self.survey.wanted;
         let has_formed = rules::has_formed(self.survey);
         self.phase = Phase::Restart;
@@ -95,7 +174,7 @@ impl<'a> Planner<'a> {
                 self.run(node, Script::Reload);
             }
         }
-        if !only_installs {
+        if !self.decisions.no_start {
             for node in &wanted.group.nodes {
                 if !(has_formed && self.has(node, Fact::Runs)) {
                     self.launch(node);
@@ -170,6 +249,9 @@ impl<'a> Planner<'a> {
         let rolls = group.nodes.iter().any(|node| self.must_roll(node));
         if rolls && !group.elects() {
             return Err(ApplyError::NeedsPromotion(group.description.name.clone()));
+        }
+        if rolls {
+            rules::check_spare_voter(self.survey)?;
         }
         for node in group.nodes.iter().map(Target::of) {
             let host = &self.hosts[&node.host];

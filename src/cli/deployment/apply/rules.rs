@@ -9,7 +9,7 @@ use super::error::ApplyError;
 use super::machines::{Fact, Host};
 use super::survey::{Survey, Target};
 use crate::deployment::draft::properties;
-use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF};
+use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF, SERVER_KEY};
 use crate::deployment::nodes::Node;
 
 const NAMES: &str = "broker-groups.md#add-a-group";
@@ -48,6 +48,12 @@ const ELECTION_MAX: &str = "raftElectionTimeoutMax";
 /// The operator's decisions.
 #[derive(clap::Args, Debug, Default)]
 pub(super) struct Decisions {
+    /// Issue and install a new certificate; no node restarts
+    #[arg(long)]
+    pub renew_certificate: bool,
+    /// Leave this host out, and change the others; the option may be repeated
+    #[arg(long, value_name = "HOST")]
+    pub skip: Vec<String>,
     /// Confirm that the member on this host leaves its group; the option may be repeated
     #[arg(long, value_name = "HOST")]
     pub remove: Vec<String>,
@@ -88,8 +94,8 @@ fn differences_in(old: &str, new: &str, counts: impl Fn(&str) -> bool) -> Vec<St
     lines.collect()
 }
 
-/// Fails unless the group may get its description.
-pub(super) fn check(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError> {
+/// Fails unless the hosts may get their files, whatever the state of the group is.
+pub(super) fn check_files(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError> {
     let Survey {
         wanted, observed, ..
     } = survey;
@@ -106,7 +112,12 @@ pub(super) fn check(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyE
             }
         }
     }
-    match observed.report {
+    Ok(())
+}
+
+/// Fails unless the group, in its present state, may get the described members.
+pub(super) fn check_group(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError> {
+    match survey.observed.report {
         Some(_) => check_members(survey, decisions),
         None => check_start(survey, decisions),
     }
@@ -199,10 +210,7 @@ fn check_fixed(node: &Node, host: &Host, files: &HostFiles) -> Result<(), ApplyE
             return refuse(ELECTION_MAX, "deployment.md#high-latency-networks");
         }
     }
-    for (name, page) in [
-        ("security/cluster.secret", SECRET),
-        ("security/server.key", STAGES),
-    ] {
+    for (name, page) in [("security/cluster.secret", SECRET), (SERVER_KEY, STAGES)] {
         if host
             .files
             .get(name)
@@ -275,6 +283,19 @@ fn check_start(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError>
     Ok(())
 }
 
+/// Fails if the skipped nodes that are down leave no voter that could stop.
+pub(super) fn check_spare_voter(survey: &Survey) -> Result<(), ApplyError> {
+    let voters = survey.wanted.group.description.nodes.len();
+    let mut down = survey.wanted.skipped.clone();
+    down.retain(|node| survey.observed.report_of(node).is_none());
+    match down.first() {
+        Some(node) if voters - down.len() - 1 <= voters / 2 => {
+            Err(ApplyError::Down(node.to_string()))
+        }
+        _ => Ok(()),
+    }
+}
+
 pub(super) fn no_leader(survey: &Survey) -> ApplyError {
     ApplyError::NoLeader {
         group: survey.wanted.group.description.name.clone(),
@@ -318,7 +339,8 @@ fn check_members(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyErro
     }
     let members = observed.report.iter().flat_map(|report| &report.members);
     if !wanted.group.elects()
-        && members.filter(|member| member.report.is_some()).count() > nodes.len()
+        && members.filter(|member| member.report.is_some()).count()
+            > nodes.len() + wanted.skipped.len()
     {
         return Err(ApplyError::FixedMembers(name.clone()));
     }
@@ -344,6 +366,10 @@ fn check_members(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyErro
 
 fn check_survivors(survey: &Survey, nodes: &[Target]) -> Result<(), ApplyError> {
     let observed = &survey.observed;
+    // All voters must list the same peers.
+    if let Some(node) = survey.wanted.skipped.first() {
+        return Err(ApplyError::NeedsHost(node.to_string()));
+    }
     let mut survivors = 0;
     for node in nodes.iter().filter(|node| !joins(survey, node)) {
         let report = observed

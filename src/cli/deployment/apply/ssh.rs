@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, PipeReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorumlog_broker::client::{ClientError, Connection, Connector, Request};
@@ -136,6 +136,9 @@ fn parse(output: &str) -> Option<Host> {
     for line in output.lines() {
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["observed"] => return Some(host),
+            ["clock", seconds] => {
+                host.clock = Some(UNIX_EPOCH + Duration::from_secs(seconds.parse().ok()?));
+            }
             ["installed", version] => host.package = Some(version.to_string()),
             ["last-installed", text] => host.last_installed = decode(text),
             ["started-with", text] => host.started_with = decode(text)?,
@@ -171,6 +174,29 @@ impl Ssh {
             shells: BTreeMap::new(),
             started: Instant::now(),
         }
+    }
+
+    /// Opens a shell that holds the lock of `host`.
+    fn lock(&self, host: &str) -> Result<Shell, HostError> {
+        let mut shell =
+            Shell::open(host).map_err(|error| unreachable(host, format!("ssh: {error}")))?;
+        // This skips the banner of the login.
+        shell.run("command -v flock || { echo flock is missing; false; }")?;
+        shell.run(LOCK).map_err(|error| match error {
+            HostError::Failed { host, output } => HostError::Locked {
+                host,
+                holder: output,
+            },
+            error => error,
+        })?;
+        shell.run(HEARTBEAT)?;
+        Ok(shell)
+    }
+
+    fn shell(&mut self, host: &str) -> &mut Shell {
+        self.shells
+            .get_mut(host)
+            .expect("a plan has only observed hosts")
     }
 
     fn upload_package(&self, host: &str) -> Result<(), HostError> {
@@ -209,23 +235,15 @@ impl Ssh {
 
 impl Machines for Ssh {
     fn observe(&mut self, host: &str) -> Result<Host, HostError> {
-        let mut shell =
-            Shell::open(host).map_err(|error| unreachable(host, format!("ssh: {error}")))?;
-        // This skips the banner of the login.
-        shell.run("command -v flock || { echo flock is missing; false; }")?;
-        shell.run(LOCK).map_err(|error| match error {
-            HostError::Failed { host, output } => HostError::Locked {
-                host,
-                holder: output,
-            },
-            error => error,
-        })?;
-        shell.run(HEARTBEAT)?;
+        if !self.is_locked(host) {
+            let shell = self.lock(host)?;
+            self.shells.insert(host.to_string(), shell);
+        }
         // The output has secrets, so no error may quote it.
-        let output = shell
+        let output = self
+            .shell(host)
             .install("observe", &HostFiles::new())
             .unwrap_or_default();
-        self.shells.insert(host.to_string(), shell);
         parse(&output).ok_or_else(|| unreachable(host, "the step `install observe` has failed"))
     }
 
@@ -239,11 +257,7 @@ impl Machines for Ssh {
         if step == Script::Package {
             self.upload_package(host)?;
         }
-        let shell = self
-            .shells
-            .get_mut(host)
-            .expect("a plan has only observed hosts");
-        shell
+        self.shell(host)
             .install(&format!("{step:?}").to_lowercase(), files)
             .map(drop)
     }

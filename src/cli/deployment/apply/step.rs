@@ -62,6 +62,7 @@ pub(super) enum Action {
     AddVoter,
     RemoveVoter,
     CreatePrometheusUser,
+    /// Waits until the group is healthy, or as healthy as it can be without the skipped hosts.
     AwaitHealth,
     /// Checks that the described nodes run this version. A unit can name another program.
     CheckVersion(String),
@@ -80,6 +81,7 @@ impl Step {
     /// Describes the step for the operator. Returns `None` if it only checks or waits.
     pub fn title(&self) -> Option<String> {
         let verb = match self.action {
+            Action::Run(Script::Certificate, _) => "install the certificate",
             Action::Run(Script::Package, _) => "install the package",
             Action::Run(Script::Copy, _) => "install files",
             Action::Run(Script::Start, _) => "start the node",

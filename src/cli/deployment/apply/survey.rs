@@ -1,10 +1,8 @@
 //! Collects everything on which the plan depends.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::SystemTime;
 
 use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
-use quorumlog_broker::tls::certificate_expiry;
 use quorumlog_config::live::Values;
 use quorumlog_config::node_id;
 
@@ -14,7 +12,7 @@ use crate::deployment::checks::checked_groups;
 use crate::deployment::description::{NodeDescription, host_of, peer_entries};
 use crate::deployment::draft::properties;
 use crate::deployment::files::{HostFiles, SERVER_CERTIFICATE, host_files};
-use crate::deployment::folder::{self, CERTIFICATE, FORMER_HOSTS, Folder};
+use crate::deployment::folder::{self, FORMER_HOSTS, Folder};
 use crate::deployment::nodes::{Group, Node};
 
 /// The host's file with the ids of all members that have left the group.
@@ -67,10 +65,12 @@ pub(super) fn leader(report: &GroupReport) -> Option<&NodeReport> {
     reports.find(|node| node.leads() && node.has_majority())
 }
 
-/// A group and the files of its hosts.
+/// A group without the nodes on skipped hosts, and the files of its hosts.
 pub(super) struct Rendered {
     pub group: Group,
     pub files: BTreeMap<String, HostFiles>,
+    /// The described nodes on the hosts that the run leaves out.
+    pub skipped: Vec<Target>,
 }
 
 /// The observed state of one group.
@@ -80,7 +80,7 @@ pub(super) struct Observed {
     /// The group's health, or the reason why no node has responded.
     pub summary: String,
     pub overrides: Values,
-    /// All described hosts, and the reachable hosts of the members that leave.
+    /// All described hosts, and the reachable hosts of the members that leave, unless skipped.
     pub hosts: BTreeMap<String, Host>,
     /// The hosts and names of the files that someone has edited.
     pub edits: BTreeSet<(String, String)>,
@@ -151,8 +151,8 @@ impl Observed {
                 entry.1.clone_from(address);
             }
         }
-        for node in &group.nodes {
-            known.remove(&node_id(&node.id));
+        for id in group.description.nodes.keys() {
+            known.remove(&node_id(id));
         }
         let targets = known.into_values().map(|(id, address)| Target {
             // A witness announces no address, so only its id remains once no file lists it.
@@ -195,16 +195,17 @@ pub(super) fn addresses(group: &Group) -> Vec<String> {
         .collect()
 }
 
-/// Locks and observes the hosts of all groups.
+/// Locks and observes the hosts of all groups, except the hosts in `skip`.
 pub(super) fn survey(
     folder: &Folder,
+    skip: &[String],
     machines: &mut dyn Machines,
 ) -> Result<Vec<Survey>, ApplyError> {
-    let wanted = render(folder)?;
+    let wanted = render(folder, skip)?;
     let mut interim = folder.clone();
     let mut observations = Vec::new();
     for (rendered, described) in wanted.iter().zip(&mut interim.description.groups) {
-        let observed = observe(folder, &rendered.group, machines)?;
+        let observed = observe(folder, rendered, skip, machines)?;
         let base = described.nodes.values().find_map(|node| node.base.clone());
         for old in &observed.leaving {
             if let Some(node) = observed.describe_running(old) {
@@ -219,7 +220,10 @@ pub(super) fn survey(
         }
         observations.push(observed);
     }
-    let parts = wanted.into_iter().zip(render(&interim)?).zip(observations);
+    let parts = wanted
+        .into_iter()
+        .zip(render(&interim, skip)?)
+        .zip(observations);
     Ok(parts
         .map(|((wanted, interim), observed)| Survey {
             wanted,
@@ -229,24 +233,31 @@ pub(super) fn survey(
         .collect())
 }
 
-fn render(folder: &Folder) -> Result<Vec<Rendered>, ApplyError> {
-    let with_files = |group: Group| Rendered {
-        files: group
-            .nodes
-            .iter()
-            .map(|node| (node.host.clone(), host_files(folder, &group, node)))
-            .collect(),
-        group,
-    };
-    Ok(checked_groups(folder)?
-        .into_iter()
-        .map(with_files)
-        .collect())
+fn render(folder: &Folder, skip: &[String]) -> Result<Vec<Rendered>, ApplyError> {
+    let mut groups = Vec::new();
+    for mut group in checked_groups(folder)? {
+        let nodes = group.nodes.iter();
+        let files = nodes.map(|node| (node.host.clone(), host_files(folder, &group, node)));
+        let files = files.collect();
+        let skipped = group.nodes.extract_if(.., |node| skip.contains(&node.host));
+        let skipped: Vec<_> = skipped.map(|node| Target::of(&node)).collect();
+        // A run must lock a host that each other run locks too.
+        if skipped.len() > group.nodes.len() || group.data_nodes().next().is_none() {
+            return Err(ApplyError::TooManySkipped(group.description.name));
+        }
+        groups.push(Rendered {
+            group,
+            files,
+            skipped,
+        });
+    }
+    Ok(groups)
 }
 
 fn observe(
     folder: &Folder,
-    group: &Group,
+    Rendered { group, .. }: &Rendered,
+    skip: &[String],
     machines: &mut dyn Machines,
 ) -> Result<Observed, ApplyError> {
     let mut hosts = BTreeMap::new();
@@ -259,11 +270,6 @@ fn observe(
         // The manual steps of a runbook end with an edit that the description has too.
         if host.keys() == properties(text) {
             host.last_installed = None;
-        }
-        let is_of_cluster = host.file("security/server.key") == folder.text("node/server.key");
-        if is_of_cluster && expiry(host.file(SERVER_CERTIFICATE)) > expiry(folder.text(CERTIFICATE))
-        {
-            return Err(ApplyError::OldCertificate(name.clone()));
         }
         edits.extend(edited_files(folder, name, &host).map(|file| (name.clone(), file.clone())));
         hosts.insert(name.clone(), host);
@@ -287,7 +293,8 @@ fn observe(
         observed.overrides = machines.overrides(&leader.address)?;
         if group.nodes[0].config.is_dledger_voter() {
             observed.leaving = observed.find_leaving(group);
-            observe_leaving(folder, &group.description.name, &mut observed, machines)?;
+            let excluded = [&folder.description.hosts(), skip].concat();
+            observe_leaving(&group.description.name, &excluded, &mut observed, machines)?;
         }
     }
     Ok(observed)
@@ -295,16 +302,15 @@ fn observe(
 
 /// Adds the hosts that still have a leaving node. Another machine may have taken such an address.
 fn observe_leaving(
-    folder: &Folder,
     group: &str,
+    excluded: &[String],
     observed: &mut Observed,
     machines: &mut dyn Machines,
 ) -> Result<(), HostError> {
-    let described = folder.description.hosts();
     for old in observed
         .leaving
         .iter()
-        .filter(|old| old.host != old.id && !described.contains(&old.host))
+        .filter(|old| old.host != old.id && !excluded.contains(&old.host))
     {
         let host = match machines.observe(&old.host) {
             // A working voter must not be cut off only because its SSH server fails.
@@ -340,10 +346,4 @@ fn edited_files<'a>(
             FileOrigin::Unrecorded => !is_former(file),
         });
     edited.map(|(file, _)| file)
-}
-
-fn expiry(certificate: &str) -> Option<SystemTime> {
-    let file = tempfile::NamedTempFile::new().ok()?;
-    std::fs::write(&file, certificate).ok()?;
-    certificate_expiry(file.path()).ok()
 }

@@ -142,6 +142,7 @@ fn new_folder(args: &InitArgs, mut group: GroupDescription) -> Result<Folder, Fo
         dir,
         description,
         sources,
+        issued: None,
     })
 }
 

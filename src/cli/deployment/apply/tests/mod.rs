@@ -1,6 +1,9 @@
 //! Runs against the model of the machines.
 
+mod certificates;
 mod model;
+
+use std::time::Duration;
 
 use clap::Parser;
 
@@ -33,6 +36,8 @@ struct CommandLine {
 struct Site {
     workspace: Workspace,
     model: Model,
+    /// The time by which the admin's clock is ahead of the hosts.
+    admin_skew: Duration,
 }
 
 impl Site {
@@ -42,6 +47,7 @@ impl Site {
         Site {
             workspace,
             model: Model::default(),
+            admin_skew: Duration::ZERO,
         }
     }
 
@@ -73,8 +79,9 @@ impl Site {
         self.model.changes.clear();
         self.model.output.clear();
         let mut folder = Folder::open(&self.workspace.path("")).map_err(CliError::of)?;
+        let now = self.model.clock() + self.admin_skew;
         folder
-            .update_certificate(args.renew_certificate)
+            .update_certificate(args.decisions.renew_certificate, now)
             .map_err(CliError::of)?;
         apply(
             &args,
@@ -104,12 +111,8 @@ impl Site {
         assert_eq!(self.model.changes, NONE);
     }
 
-    fn is_writable(&mut self) -> bool {
-        self.model
-            .report("10.9.0.77:10911")
-            .unwrap()
-            .leader
-            .is_some()
+    fn is_writable(&self) -> bool {
+        self.model.is_writable("broker-a")
     }
 
     /// Asserts that exactly the described nodes run and vote, and that nothing is left to do.

@@ -1,13 +1,14 @@
 //! Machines and groups in memory, on virtual time. The model asserts that a run is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorumlog_broker::client::ClientError;
 use quorumlog_broker::handlers::placement::rules::may_stop;
 use quorumlog_broker::handlers::status::health::{
     GroupReport, Member, NodeReport, ProtectionReport,
 };
+use quorumlog_broker::tls::Validity;
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
 use quorumlog_raft::{NodeName, Role};
@@ -18,7 +19,9 @@ use crate::deployment::apply::machines::{
     Change, Fact, FileOrigin, Host, HostError, Machines, Script,
 };
 use crate::deployment::description::host_of;
-use crate::deployment::files::{ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles};
+use crate::deployment::files::{
+    ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles, SERVER_CERTIFICATE,
+};
 
 /// A node with this text in its file exits at its start.
 pub const FATAL: &str = "fatal-value";
@@ -60,6 +63,8 @@ pub struct Model {
     /// A host that dies when the next maintenance begins.
     pub dies_later: Option<String>,
     pub output: String,
+    /// The time by which the clocks of the hosts and the clients are ahead of the real time.
+    pub age: Duration,
     now: Duration,
 }
 
@@ -73,6 +78,15 @@ fn no_response(address: &str) -> RequestError {
 impl Model {
     pub fn host(&mut self, name: &str) -> &mut Host {
         self.hosts.entry(name.into()).or_default()
+    }
+
+    pub fn clock(&self) -> SystemTime {
+        SystemTime::now() + self.age
+    }
+
+    pub fn has_valid_certificate(&self, host: &str) -> bool {
+        let validity = Validity::of_pem(self.hosts[host].file(SERVER_CERTIFICATE));
+        validity.is_some_and(|period| period.contains(self.clock()))
     }
 
     pub fn stop(&mut self, name: &str) {
@@ -174,7 +188,9 @@ impl Model {
         };
         let mut configs = self
             .processes
-            .values()
+            .iter()
+            .filter(|(host, _)| self.has_valid_certificate(host))
+            .map(|(_, process)| process)
             .filter(admits)
             .map(|process| &process.config);
         let found = configs.find(|config| {
@@ -188,6 +204,19 @@ impl Model {
     fn running<'a>(&self, group: &'a Group) -> Vec<&'a String> {
         let runs = |name: &&String| self.processes.contains_key(&group.voters[*name]);
         group.voters.keys().filter(runs).collect()
+    }
+
+    fn leader<'a>(&self, group: &'a Group) -> Option<&'a String> {
+        let running = self.running(group);
+        // A new group forms only when all its nodes have run.
+        let has_formed = group.has_prometheus || running.len() == group.voters.len();
+        let has_majority = running.len() > group.voters.len() / 2;
+        let candidates = running.into_iter().filter(|_| has_formed && has_majority);
+        candidates.min_by_key(|name| group.maintenance.contains_key(*name))
+    }
+
+    pub fn is_writable(&self, group: &str) -> bool {
+        self.leader(&self.groups[group]).is_some()
     }
 
     fn member(&self, group: &Group, name: &str, leader: Option<&String>) -> Member {
@@ -261,7 +290,10 @@ impl Machines for Model {
                 cause: "no route".into(),
             });
         }
-        Ok(self.host(name).clone())
+        Ok(Host {
+            clock: Some(self.clock()),
+            ..self.host(name).clone()
+        })
     }
 
     fn is_locked(&mut self, host: &str) -> bool {
@@ -277,6 +309,10 @@ impl Machines for Model {
         let host = self.host(name);
         match step {
             Script::Check | Script::Verify => return Ok(()),
+            Script::Certificate => {
+                let text = files[SERVER_CERTIFICATE].clone();
+                host.files.insert(SERVER_CERTIFICATE.into(), text);
+            }
             Script::Package => {
                 host.package = package;
                 host.facts.insert(Fact::RunsReplacedBinary);
@@ -302,13 +338,7 @@ impl Machines for Model {
         let group = &self.groups[&self.config_at(address)?.broker_name];
         let voters = &group.voters;
         let running = self.running(group);
-        // A new group forms only when all its nodes have run.
-        let has_formed = group.has_prometheus || running.len() == voters.len();
-        let candidate = running
-            .iter()
-            .copied()
-            .min_by_key(|name| group.maintenance.contains_key(*name));
-        let leader = candidate.filter(|_| has_formed && running.len() > voters.len() / 2);
+        let leader = self.leader(group);
         let is_healthy = running.len() == voters.len() && group.maintenance.is_empty();
         let state = if is_healthy { "healthy" } else { "degraded" };
         let health = json!({"state": state, "summary": format!("{running:?} run"), "advice": ""});
