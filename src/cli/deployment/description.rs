@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::Backup;
 use super::error::{FolderError, require};
+use super::revision::Revision;
 
 pub(super) const FILE: &str = "cluster.yaml";
 const HEADER: &str = "\
@@ -30,6 +31,9 @@ pub(super) const DERIVED_KEYS: [&str; 5] = [
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Description {
+    /// The last revision that this file has seen. `apply` writes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<Revision>,
     /// The Debian package of all machines, relative to the folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub package: Option<PathBuf>,

@@ -63,6 +63,8 @@ pub(super) enum FolderError {
         "{0} has no cluster.yaml. If version 1.0.0 wrote it, run `quorumlog apply {0} --convert`"
     )]
     NoDescription(String),
+    #[error("cluster.yaml has no place for its `revision`. Start each top-level field on a line")]
+    NoRoomForRevision,
     #[error("the folder already has a cluster.yaml. Omit --convert")]
     Converted,
     #[error(

@@ -13,6 +13,7 @@ use super::backup::{RESTIC_ENVIRONMENT, RESTIC_PASSWORD};
 use super::description::{self, Description};
 use super::draft::{Draft, properties};
 use super::error::FolderError;
+use super::revision::Revision;
 use crate::secure::{self, CA_CERTIFICATE, CA_KEY, CLIENT, Content, Entries, SecureError};
 
 /// The keys of all nodes whose values are secret.
@@ -124,6 +125,40 @@ impl Folder {
     /// Returns the text of a source. A missing source is empty.
     pub fn text(&self, name: impl AsRef<Path>) -> &str {
         self.sources.get(name.as_ref()).map_or("", Content::text)
+    }
+
+    /// Returns the [digest](Revision::digest) of the description, whose package has `version`.
+    pub fn digest(&self, version: Option<&str>) -> u32 {
+        let description = self.description_at(None);
+        let groups = self.description.groups.iter();
+        let nodes = groups.flat_map(|group| group.nodes.values());
+        let bases = nodes
+            .flat_map(|node| &node.base)
+            .map(|base| self.text(base));
+        let texts = bases.chain([description.as_str()]).chain(version);
+        texts.fold(0, |sum, text| crc32c::crc32c_append(sum, text.as_bytes()))
+    }
+
+    /// Returns the description with another revision, and without its comments and layout.
+    pub fn description_at(&self, revision: Option<Revision>) -> String {
+        let description = Description {
+            revision,
+            ..self.description.clone()
+        };
+        serde_norway::to_string(&description).expect("the paths are UTF-8")
+    }
+
+    /// Writes `revision` into the file of the description. Returns whether the file has changed.
+    pub fn store_revision(&self, revision: Revision) -> Result<bool, FolderError> {
+        // The file may be a link into a Git repository.
+        let path = fs::canonicalize(self.path(description::FILE)).map_err(SecureError::from)?;
+        let text = read(&path)?;
+        let has_changed = Revision::of_text(&text) != Some(revision);
+        if has_changed {
+            let content = Content::Public(revision.write_into(&text)?);
+            content.store(&path).map_err(SecureError::from)?;
+        }
+        Ok(has_changed)
     }
 
     /// Returns whether a host with this private key belongs to the folder's cluster.

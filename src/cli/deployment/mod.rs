@@ -1,6 +1,7 @@
 //! One description of a cluster, the files that follow from it, and their installation.
 //!
 //! - `description` is the file that an operator edits, and `folder` is the directory around it.
+//! - `revision` detects an outdated copy of the description.
 //! - `nodes`, `checks` and `files` render everything else from those two, with `template`.
 //! - [`init`] writes a new folder, and `convert` adds a description to a folder of version 1.0.0.
 //! - [`apply`] makes the machines match the description.
@@ -16,4 +17,5 @@ mod files;
 mod folder;
 pub(crate) mod init;
 mod nodes;
+mod revision;
 mod template;

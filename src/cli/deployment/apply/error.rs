@@ -3,6 +3,7 @@
 use super::machines::HostError;
 use crate::client::RequestError;
 use crate::deployment::error::FolderError;
+use crate::deployment::revision::Revision;
 
 /// The message states the cause, and then the action for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +40,18 @@ pub(super) enum ApplyError {
          admin, or pass --renew-certificate"
     )]
     OldCertificate(String),
+    #[error(
+        "cluster.yaml has not seen the revision {latest} of the hosts, and could undo its changes. \
+         Get the current file from Git or from the other admin, or with `ssh {host} sudo cat \
+         /etc/quorumlog/installed/cluster.yaml`. After you have merged it, or to undo it on \
+         purpose, set `revision: {latest}`"
+    )]
+    Outdated { host: String, latest: Revision },
+    #[error(
+        "{group} would delete messages that it keeps now, even unread messages, because of {keys}. \
+         Restore the earlier values, or confirm with --allow-deletion"
+    )]
+    UnconfirmedDeletion { group: String, keys: String },
     #[error("node/server.pem has no certificate. Restore it from another admin, or from a host")]
     NoCertificate,
     #[error(

@@ -9,11 +9,13 @@ use quorumlog_config::live::Values;
 use crate::client::RequestError;
 use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles};
+use crate::deployment::revision::Revision;
 
 /// A step of the script `install`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Script {
     Check,
+    Record,
     Certificate,
     Package,
     Copy,
@@ -74,6 +76,8 @@ pub(super) struct Host {
     pub started_with: String,
     /// The `broker.conf` that this tool has installed last.
     pub last_installed: Option<String>,
+    /// The revision of the last description that a run has begun to apply.
+    pub revision: Option<Revision>,
     /// The version of the installed Debian package.
     pub package: Option<String>,
     /// The machine's time at the observation.

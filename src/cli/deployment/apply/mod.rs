@@ -8,6 +8,7 @@ mod error;
 mod execute;
 mod machines;
 mod plan;
+mod retention;
 mod rules;
 mod ssh;
 mod step;
@@ -130,7 +131,7 @@ fn apply(
             .confirm
             .only_if(steps.any(|step| needs_confirmation(step, &surveys)));
         confirm.ask(false, &(), "take the steps above")?;
-        store_files(folder, machines).map_err(CliError::of)?;
+        store_files(folder, &plan, machines).map_err(CliError::of)?;
         execute(&plan.steps, &surveys, &args.waits, machines).map_err(CliError::of)?;
         if !plan.is_partial {
             return conclude(folder, &plan.steps, &surveys, machines).map_err(CliError::of);
@@ -152,7 +153,17 @@ fn prepare(
     Ok((surveys, plan))
 }
 
-fn store_files(folder: &Folder, machines: &mut dyn Machines) -> Result<(), FolderError> {
+fn store_files(
+    folder: &Folder,
+    plan: &Plan,
+    machines: &mut dyn Machines,
+) -> Result<(), FolderError> {
+    if folder.store_revision(plan.revision)? {
+        machines.show(&format!(
+            "note: cluster.yaml now has the revision {}. Commit or share it",
+            plan.revision
+        ));
+    }
     let rendered = files::render(folder, &checked_groups(folder)?);
     let is_outdated = |name: &&PathBuf| {
         std::fs::read_to_string(folder.path(name)).ok().as_deref() != Some(rendered[*name].text())
@@ -235,6 +246,11 @@ fn describe(plan: &Plan, surveys: &[Survey]) -> String {
         }
         .into(),
     );
+    for (group, keys) in &plan.deletions {
+        lines.push(format!(
+            "warning: with the new {keys}, {group} can delete messages, even unread messages"
+        ));
+    }
     if plan.is_partial {
         lines.push("The rest of the plan depends on these steps, and follows them.".into());
     }

@@ -2,7 +2,7 @@
 //!
 //! Every phase covers all groups before the next phase begins:
 //!
-//! 1. Check all hosts.
+//! 1. Check all hosts, and then record the revision of the description on them.
 //! 2. Install the certificate, because all later phases need a login.
 //! 3. Bring back the nodes that an earlier run has left in maintenance, or that are stopped.
 //! 4. Install everything that needs no restart, and let the nodes list the joining peers. A new
@@ -26,6 +26,7 @@ use super::machines::{Fact, FileOrigin, Host, Script};
 use super::rules::{self, Decisions, differences, joins};
 use super::step::{Action, Loaded, Step};
 use super::survey::{RETIRED_IDS, Rendered, Survey, Target};
+use crate::deployment::description;
 use crate::deployment::draft::{Draft, properties};
 use crate::deployment::files::{
     ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles, KEEPALIVED_CONF, SERVER_CERTIFICATE,
@@ -33,12 +34,16 @@ use crate::deployment::files::{
 };
 use crate::deployment::folder::Folder;
 use crate::deployment::nodes::Node;
+use crate::deployment::revision::Revision;
 use crate::secure::CA_CERTIFICATE;
 
 pub(super) struct Plan {
     /// The steps that change nothing. They precede the confirmation.
     pub checks: Vec<Step>,
     pub steps: Vec<Step>,
+    pub revision: Revision,
+    /// The keys by which each group can delete more messages than before.
+    pub deletions: BTreeMap<String, String>,
     /// Whether the remaining steps depend on the result of these steps.
     pub is_partial: bool,
 }
@@ -50,12 +55,22 @@ pub(super) fn plan(
     package: Option<&str>,
     decisions: &Decisions,
 ) -> Result<Plan, ApplyError> {
+    let revision = rules::revision(folder, surveys, package)?;
     certificate::check(folder, surveys)?;
+    let mut deletions = BTreeMap::new();
     let mut phases: [Vec<Step>; PHASES] = Default::default();
     let mut is_partial = false;
     for (group, survey) in surveys.iter().enumerate() {
         rules::check_files(survey, decisions)?;
         rules::check_package(survey, package)?;
+        let keys = rules::deleting_keys(survey, package).join(", ");
+        if !keys.is_empty() {
+            let group = survey.wanted.group.description.name.clone();
+            if !decisions.allow_deletion {
+                return Err(ApplyError::UnconfirmedDeletion { group, keys });
+            }
+            deletions.insert(group, keys);
+        }
         let mut planner = Planner {
             group,
             survey,
@@ -67,6 +82,7 @@ pub(super) fn plan(
             phases: &mut phases,
         };
         planner.on_all(Script::Check);
+        planner.record(folder, revision);
         let renews = planner.renew(folder.text(CA_CERTIFICATE));
         if renews && survey.observed.report.is_none() && rules::has_formed(survey) {
             is_partial = true;
@@ -87,6 +103,8 @@ pub(super) fn plan(
     Ok(Plan {
         checks: phases.next().expect("the checks are the first phase"),
         steps: phases.flatten().collect(),
+        revision,
+        deletions,
         is_partial,
     })
 }
@@ -94,6 +112,7 @@ pub(super) fn plan(
 #[derive(Clone, Copy)]
 enum Phase {
     Check,
+    Record,
     /// The last phase of a partial plan.
     Prepare,
     Resume,
@@ -120,6 +139,17 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
+    fn record(&mut self, folder: &Folder, revision: Revision) {
+        let text = folder.description_at(Some(revision));
+        let files = HostFiles::from([(description::FILE.into(), text)]);
+        self.phase = Phase::Record;
+        for node in &self.survey.interim.group.nodes {
+            if self.hosts[&node.host].revision != Some(revision) {
+                self.push(node, Action::Run(Script::Record, files.clone()));
+            }
+        }
+    }
+
     /// Gives the running nodes the folder's certificate. Returns whether a node has lacked it.
     fn renew(&mut self, authority: &str) -> bool {
         let interim = &self.survey.interim;

@@ -7,10 +7,13 @@ use quorumlog_config::{BrokerRole, node_id, without_secrets};
 
 use super::error::ApplyError;
 use super::machines::{Fact, Host};
+use super::retention;
 use super::survey::{Survey, Target};
 use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF, SERVER_KEY};
+use crate::deployment::folder::Folder;
 use crate::deployment::nodes::Node;
+use crate::deployment::revision::{self, Revision};
 
 const NAMES: &str = "broker-groups.md#add-a-group";
 const ADDRESSES: &str = "runbooks.md#move-nodes-to-new-addresses";
@@ -60,6 +63,9 @@ pub(super) struct Decisions {
     /// Confirm that the voter on this host has lost its data; the option may be repeated
     #[arg(long, value_name = "HOST")]
     pub replace: Vec<String>,
+    /// Confirm keys by which a group deletes messages earlier, even unread messages
+    #[arg(long)]
+    pub allow_deletion: bool,
     /// Discard the edits that were made on the hosts
     #[arg(long)]
     pub overwrite: bool,
@@ -127,14 +133,53 @@ pub(super) fn check_group(survey: &Survey, decisions: &Decisions) -> Result<(), 
 pub(super) fn check_package(survey: &Survey, package: Option<&str>) -> Result<(), ApplyError> {
     let members = survey.observed.report.iter().flat_map(|of| &of.members);
     let mut reports = members.flat_map(|member| &member.report);
-    let ignores_protection =
-        |version: &&str| ["1.0.", "1.1."].iter().any(|old| version.starts_with(old));
-    match package.filter(ignores_protection) {
+    match package.filter(|version| keeps_only_the_log(version)) {
         Some(version) if reports.any(|node| node.protection.groups > 0) => {
             Err(ApplyError::EndsProtection(version.to_string()))
         }
         _ => Ok(()),
     }
+}
+
+/// Returns whether a version knows neither protected groups nor kept dead letters.
+fn keeps_only_the_log(version: &str) -> bool {
+    ["1.0.", "1.1."].iter().any(|old| version.starts_with(old))
+}
+
+/// Returns the keys by which the group would delete messages that it keeps now.
+pub(super) fn deleting_keys(survey: &Survey, package: Option<&str>) -> Vec<&'static str> {
+    let configs = survey.wanted.group.nodes.iter().map(|node| &node.config);
+    let limits = survey.observed.retention.as_ref();
+    let Some((present, mut wanted)) = limits.zip(retention::of_group(configs)) else {
+        return Vec::new();
+    };
+    let mut hosts = survey.observed.hosts.values();
+    let installs = hosts.any(|host| host.package.as_deref() != package);
+    if installs && package.is_some_and(keeps_only_the_log) {
+        wanted.dead_letters = 0;
+    }
+    retention::tightened(present, &wanted)
+}
+
+/// Returns the revision of the run. Fails if the description has not seen the latest revision.
+pub(super) fn revision(
+    folder: &Folder,
+    surveys: &[Survey],
+    package: Option<&str>,
+) -> Result<Revision, ApplyError> {
+    let hosts = surveys.iter().flat_map(|survey| &survey.observed.hosts);
+    // A machine may have belonged to another cluster.
+    let mut own = hosts.filter(|(_, host)| folder.owns(host.file(SERVER_KEY)));
+    let on_hosts: Vec<_> = own.clone().filter_map(|(_, host)| host.revision).collect();
+    let seen = folder.description.revision;
+    revision::next(seen, folder.digest(package), &on_hosts).map_err(|latest| {
+        let found = own.find(|(_, host)| host.revision == Some(latest));
+        let (host, _) = found.expect("the description has not seen the revision of a host");
+        ApplyError::Outdated {
+            host: host.clone(),
+            latest,
+        }
+    })
 }
 
 /// Returns whether the run only installs the files of a stopped group, as a recovery needs.

@@ -22,6 +22,7 @@ use super::machines::{Change, Fact, Host, HostError, Machines, Script};
 use crate::client::{RequestError, call_with, group_report};
 use crate::deployment::draft::properties;
 use crate::deployment::files::{HostFiles, install_script};
+use crate::deployment::revision::Revision;
 
 /// A silent machine ends its connection after 30 s.
 const OPTIONS: [&str; 4] = [
@@ -139,6 +140,7 @@ fn parse(output: &str) -> Option<Host> {
             ["clock", seconds] => {
                 host.clock = Some(UNIX_EPOCH + Duration::from_secs(seconds.parse().ok()?));
             }
+            ["description", text] => host.revision = Revision::of_text(&decode(text)?),
             ["installed", version] => host.package = Some(version.to_string()),
             ["last-installed", text] => host.last_installed = decode(text),
             ["started-with", text] => host.started_with = decode(text)?,

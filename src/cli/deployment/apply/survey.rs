@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
 use quorumlog_config::live::Values;
-use quorumlog_config::node_id;
+use quorumlog_config::{RetentionConfig, node_id};
 
 use super::error::ApplyError;
 use super::machines::{Fact, FileOrigin, Host, HostError, Machines};
+use super::retention;
 use crate::deployment::checks::checked_groups;
 use crate::deployment::description::{NodeDescription, host_of, peer_entries};
 use crate::deployment::draft::properties;
@@ -80,6 +81,8 @@ pub(super) struct Observed {
     /// The group's health, or the reason why no node has responded.
     pub summary: String,
     pub overrides: Values,
+    /// The limits by which the group deletes messages, if a host has its data.
+    pub retention: Option<RetentionConfig>,
     /// All described hosts, and the reachable hosts of the members that leave, unless skipped.
     pub hosts: BTreeMap<String, Host>,
     /// The hosts and names of the files that someone has edited.
@@ -282,6 +285,7 @@ fn observe(
             .map_or_else(ToString::to_string, |report| report.health.summary.clone()),
         report: report.ok().filter(|report| leader(report).is_some()),
         overrides: Values::new(),
+        retention: None,
         hosts,
         edits,
         leaving: Vec::new(),
@@ -297,6 +301,9 @@ fn observe(
             observe_leaving(&group.description.name, &excluded, &mut observed, machines)?;
         }
     }
+    let hosts = observed.hosts.values();
+    let configs: Vec<_> = hosts.filter_map(retention::config_of).collect();
+    observed.retention = retention::of_group(configs.iter());
     Ok(observed)
 }
 

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod model;
+mod teams;
 
 use std::time::Duration;
 
@@ -25,6 +26,16 @@ const LAST_NODE: &str = "n2:\n      host: 10.9.0.3";
 const SUCCESSOR: &str = "n3: {host: 10.9.0.4}";
 const SECOND_GROUP: &str = "\n- name: b\n  address: 10.9.0.78\n  \
     nodes: {n0: {host: 10.9.1.1}, n1: {host: 10.9.1.2}, n2: {host: 10.9.1.3}}";
+/// All flags that confirm or widen a change.
+const FLAGS: [&str; 7] = [
+    "--renew-certificate",
+    "--allow-deletion",
+    "--overwrite",
+    "--ignore-clients",
+    "--empty",
+    "--skip 10.9.0.3",
+    "--replace 10.9.0.3 --remove 10.9.0.3",
+];
 const NONE: [&str; 0] = [];
 
 #[derive(Parser)]

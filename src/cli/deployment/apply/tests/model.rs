@@ -18,10 +18,11 @@ use crate::client::RequestError;
 use crate::deployment::apply::machines::{
     Change, Fact, FileOrigin, Host, HostError, Machines, Script,
 };
-use crate::deployment::description::host_of;
+use crate::deployment::description::{FILE, host_of};
 use crate::deployment::files::{
     ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles, SERVER_CERTIFICATE,
 };
+use crate::deployment::revision::Revision;
 
 /// A node with this text in its file exits at its start.
 pub const FATAL: &str = "fatal-value";
@@ -309,6 +310,7 @@ impl Machines for Model {
         let host = self.host(name);
         match step {
             Script::Check | Script::Verify => return Ok(()),
+            Script::Record => host.revision = Revision::of_text(&files[FILE]),
             Script::Certificate => {
                 let text = files[SERVER_CERTIFICATE].clone();
                 host.files.insert(SERVER_CERTIFICATE.into(), text);
