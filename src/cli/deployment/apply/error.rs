@@ -81,10 +81,18 @@ pub(super) enum ApplyError {
     #[error("the hosts keep changing during this run. Check `quorumlog status`, and repeat it")]
     Unsteady,
     #[error(
-        "{0} has no automatic failover, so a restart stops writes. Follow \
-         docs/guides/runbooks.md#restart-a-group with the files from --render-only"
+        "{0} has no automatic failover, so a restart stops writes. Accept that with \
+         --force-restart, or follow docs/guides/runbooks.md#restart-a-group with the files from \
+         --render-only"
     )]
     NeedsPromotion(String),
+    #[error(
+        "{group} allows no maintenance: {cause}\nIf this change ends the outage, pass \
+         --force-restart"
+    )]
+    Unavailable { group: String, cause: String },
+    #[error("this command runs on {0}, and would end with its reboot. Run it on another machine")]
+    RebootsItself(String),
     #[error(
         "only DLedger mode can change its members while it runs. For {0}, see \
          docs/guides/runbooks.md#move-nodes-to-new-addresses or docs/guides/runbooks.md#add-a-slave"
@@ -117,7 +125,7 @@ pub(super) enum ApplyError {
     #[error("{0} would have too few voters with data. Change fewer machines at a time")]
     TooManyChanges(String),
     #[error(
-        "{0} is down, and the change needs it. Run `systemctl start quorumlog` there, or see \
+        "{0} is down, and the change needs it. Start that machine and its node, or see \
          docs/guides/changes.md#replace-a-machine"
     )]
     Down(String),
@@ -127,9 +135,9 @@ pub(super) enum ApplyError {
     )]
     InMaintenance(String, String),
     #[error(
-        "{group} cannot be changed without a leader: {cause}\nRestore the description that it runs \
-         with, or see docs/guides/runbooks.md. For a recovery, --no-start installs the files of a \
-         stopped group"
+        "{group} cannot be changed without a leader: {cause}\nIf new keys end the outage, pass \
+         --force-restart. Otherwise restore the description that it runs with, or see \
+         docs/guides/runbooks.md. For a recovery, --no-start installs the files of a stopped group"
     )]
     NoLeader { group: String, cause: String },
     #[error(
@@ -145,8 +153,27 @@ pub(super) enum ApplyError {
     OtherProgram(String, String),
     #[error("this run has no lock on a majority of {0}. Check the hosts, and repeat the command")]
     LockLost(String),
-    #[error("{node} keeps running, and is back in service: {cause}")]
+    #[error(
+        "{node} keeps running, and is back in service: {cause}\nIf this change repairs the other \
+         nodes, pass --force-restart"
+    )]
     NotSafeToStop { node: String, cause: String },
+    #[error("{node} keeps running: {cause}")]
+    NotSpare { node: String, cause: String },
+    #[error(
+        "{0} has not returned from its reboot: {1}\nCheck its console. When it runs, repeat the \
+         command"
+    )]
+    NotRebooted(String, String),
+    #[error(
+        "{source}\n{node} stays in maintenance until a run completes, or until you run \
+         `quorumlog maintenance end {name}`"
+    )]
+    LeftInMaintenance {
+        source: Box<ApplyError>,
+        node: String,
+        name: String,
+    },
     #[error(
         "{node} is not ready: {cause}\nThe run has stopped here. Read `journalctl -u quorumlog` on \
          that machine. Then correct or restore cluster.yaml, and repeat the command"

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use indicatif::HumanBytes;
 use quorumlog_broker::handlers::placement::rules::{copies_without, may_stop};
 use quorumlog_broker::handlers::status::health::{GroupReport, State};
 use quorumlog_protocol::codes::response;
 
 use super::error::ApplyError;
-use super::machines::{Change, Machines, Script};
+use super::machines::{Change, HostError, Machines, Script};
+use super::outage::may_interrupt;
 use super::step::{Action, Step};
 use super::survey::{Survey, Target, addresses, leader};
 use crate::args;
@@ -17,6 +19,10 @@ use crate::deployment::nodes::Node;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which a wait shows its reason.
 const SHOW_INTERVAL: Duration = Duration::from_secs(15);
+/// The time for which a node must be spare. An election also leaves a group without a leader.
+const SPARE_FOR: Duration = Duration::from_secs(5);
+/// The shortest time limit of a reboot. The firmware of a server can take minutes.
+const REBOOT_TIMEOUT: Duration = Duration::from_secs(900);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Waits {
@@ -40,23 +46,45 @@ pub(super) fn execute(
 ) -> Result<(), ApplyError> {
     let total = steps.iter().filter_map(Step::title).count();
     let mut number = 0;
-    for step in steps {
+    for (at, step) in steps.iter().enumerate() {
         let mut executor = Executor {
             survey: &surveys[step.group],
             node: &step.node,
             waits,
             machines,
         };
-        if let Some(title) = step.title() {
+        let title = step.title().map(|title| {
             number += 1;
-            executor
-                .machines
-                .show(&format!("[{number}/{total}] {title}"));
-            executor.require_lock()?;
-        }
-        executor.take(&step.action)?;
+            format!("[{number}/{total}] {title}")
+        });
+        executor
+            .begin(title)
+            .and_then(|()| executor.take(&step.action))
+            .map_err(|error| name_maintenance(error, &steps[at..]))?;
     }
     Ok(())
+}
+
+/// Adds the node that stays in maintenance because the first of the `remaining` steps has failed.
+fn name_maintenance(error: ApplyError, remaining: &[Step]) -> ApplyError {
+    let is_boundary = |step: &&Step| matches!(step.action, Action::Drain | Action::EndMaintenance);
+    match remaining.iter().find(is_boundary) {
+        Some(Step {
+            action: Action::EndMaintenance,
+            node,
+            ..
+        }) if !matches!(error, ApplyError::NotSafeToStop { .. }) => ApplyError::LeftInMaintenance {
+            source: Box::new(error),
+            node: node.to_string(),
+            name: if node.is_dledger {
+                &node.id
+            } else {
+                &node.address
+            }
+            .clone(),
+        },
+        _ => error,
+    }
 }
 
 struct Executor<'a> {
@@ -67,11 +95,27 @@ struct Executor<'a> {
 }
 
 impl Executor<'_> {
+    /// Shows the title of a step that changes something, and checks that the run has its locks.
+    fn begin(&mut self, title: Option<String>) -> Result<(), ApplyError> {
+        title.map_or(Ok(()), |title| {
+            self.machines.show(&title);
+            self.require_lock()
+        })
+    }
+
     fn take(&mut self, action: &Action) -> Result<(), ApplyError> {
         let node = self.node;
         let obstacle = match action {
             Action::Run(step, files) => return Ok(self.machines.run(&node.host, *step, files)?),
-            Action::Drain | Action::ConfirmDrained => return self.drain(),
+            Action::Drain => {
+                self.machines
+                    .show("  after an interruption, the node stays there until you repeat the run");
+                return self.drain();
+            }
+            Action::ConfirmDrained => return self.drain(),
+            Action::AwaitSpare => return self.await_spare(),
+            Action::Reboot => return self.reboot(),
+            Action::AwaitResponse => self.await_response()?,
             Action::AwaitHealth => return self.await_health(),
             Action::CheckVersion(version) => return self.check_version(version),
             Action::EndMaintenance => self.request(|node| Change::Maintenance {
@@ -124,7 +168,7 @@ impl Executor<'_> {
     /// Repeats `attempt` with new reports. Returns the last obstacle after the time limit.
     fn wait(
         &mut self,
-        attempt: impl Fn(&mut Self, &GroupReport) -> Result<Obstacle, ApplyError>,
+        mut attempt: impl FnMut(&mut Self, &GroupReport) -> Result<Obstacle, ApplyError>,
     ) -> Result<Obstacle, ApplyError> {
         let mut addresses = addresses(&self.survey.wanted.group);
         // The node of the step is the most likely to hang.
@@ -146,7 +190,9 @@ impl Executor<'_> {
                 Some(reason) if now < progressed + self.waits.timeout => {
                     if now >= shown + SHOW_INTERVAL {
                         shown = now;
-                        self.machines.show(&format!("  waiting: {reason}"));
+                        let left = lag.map(|lag| format!("; {} left to copy", HumanBytes(lag)));
+                        let left = left.unwrap_or_default();
+                        self.machines.show(&format!("  waiting: {reason}{left}"));
                     }
                 }
                 ended => return Ok(ended),
@@ -205,6 +251,76 @@ impl Executor<'_> {
             node: node.to_string(),
             cause,
         })
+    }
+
+    fn await_spare(&mut self) -> Result<(), ApplyError> {
+        let node = self.node;
+        let group = &self.survey.wanted.group;
+        let voters = group.first_data_node().config.group.peers.len();
+        let mut spare_since = None;
+        let obstacle = self.wait(|executor, _| {
+            let machines = &mut executor.machines;
+            let addresses = addresses(group);
+            let reports = addresses.iter().flat_map(|at| machines.report(at));
+            if let Err(why) = may_interrupt(node, voters, &reports.collect::<Vec<_>>()) {
+                spare_since = None;
+                return Ok(Some(why.to_string()));
+            }
+            let now = machines.elapsed();
+            let is_recent = now < *spare_since.get_or_insert(now) + SPARE_FOR;
+            Ok(is_recent.then(|| "the state of the group has not settled".into()))
+        })?;
+        obstacle.map_or(Ok(()), |cause| {
+            Err(ApplyError::NotSpare {
+                node: node.to_string(),
+                cause,
+            })
+        })
+    }
+
+    fn await_response(&mut self) -> Result<Obstacle, ApplyError> {
+        let node = self.node;
+        let nodes = &self.survey.wanted.group.nodes;
+        let is_witness = nodes
+            .iter()
+            .any(|other| other.id == node.id && other.config.is_witness);
+        self.wait(|executor, report| {
+            if is_witness {
+                let own = node.member(report).and_then(|own| own.report.as_ref());
+                return Ok(own.is_none().then(|| report.health.summary.clone()));
+            }
+            let failure = executor.machines.report(&node.address).err();
+            Ok(failure.map(|error| error.to_string()))
+        })
+    }
+
+    fn reboot(&mut self) -> Result<(), ApplyError> {
+        let host = &self.node.host;
+        let before = self.machines.observe(host)?.boot_id;
+        match self.machines.run(host, Script::Reboot, &HostFiles::new()) {
+            // The reboot can end the connection before the step has returned.
+            Ok(()) | Err(HostError::Unreachable { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let begun = self.machines.elapsed();
+        let mut shown = begun;
+        loop {
+            self.machines.sleep(POLL_INTERVAL);
+            let cause = match self.machines.observe(host) {
+                Ok(state) if state.boot_id != before => return Ok(()),
+                Ok(_) => "the machine is still running".to_string(),
+                Err(HostError::Unreachable { cause, .. }) => cause,
+                Err(error) => error.to_string(),
+            };
+            let now = self.machines.elapsed();
+            if now > begun + self.waits.timeout.max(REBOOT_TIMEOUT) {
+                return Err(ApplyError::NotRebooted(host.clone(), cause));
+            }
+            if now >= shown + SHOW_INTERVAL {
+                shown = now;
+                self.machines.show(&format!("  waiting: {cause}"));
+            }
+        }
     }
 
     fn lacks_sync(&self, report: &GroupReport) -> Obstacle {

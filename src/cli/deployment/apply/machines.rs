@@ -21,6 +21,7 @@ pub(super) enum Script {
     Copy,
     Start,
     Restart,
+    Reboot,
     Reload,
     Serve,
     Retire,
@@ -56,6 +57,11 @@ pub(super) enum Fact {
     HasStore,
     HasData,
     HoldsAddress,
+    /// This program runs on the machine.
+    IsLocal,
+    /// Only the planner sets this fact, for a restart or a reboot that the operator has requested.
+    #[serde(skip)]
+    AwaitsRestart,
 }
 
 /// The relation of an installed file to the checksum that the host has kept.
@@ -82,6 +88,8 @@ pub(super) struct Host {
     pub package: Option<String>,
     /// The machine's time at the observation.
     pub clock: Option<SystemTime>,
+    /// The kernel's random id, which changes with each boot.
+    pub boot_id: String,
     pub facts: BTreeSet<Fact>,
 }
 

@@ -7,6 +7,7 @@ mod certificate;
 mod error;
 mod execute;
 mod machines;
+mod outage;
 mod plan;
 mod retention;
 mod rules;
@@ -214,9 +215,8 @@ fn conclude(
 fn needs_confirmation(step: &Step, surveys: &[Survey]) -> bool {
     let host = surveys[step.group].observed.hosts.get(&step.node.host);
     match step.action {
-        Action::Run(Script::Certificate | Script::Copy | Script::Reload | Script::Restart, _) => {
-            host.is_some_and(|host| host.has(Fact::Runs))
-        }
+        Action::Run(Script::Certificate | Script::Copy | Script::Reload | Script::Restart, _)
+        | Action::Reboot => host.is_some_and(|host| host.has(Fact::Runs)),
         // Someone may have stopped the node on purpose, as after the loss of its site.
         Action::Run(Script::Start, _) => {
             host.is_some_and(|host| host.has(Fact::HasData) && !host.has(Fact::Enabled))

@@ -12,13 +12,15 @@
 //! 7. Restart one node at a time, and start the stopped groups.
 //! 8. Wait until each group is healthy.
 //!
-//! The state of a group can be unknown until its nodes have a valid certificate. The plan is then
-//! partial, and the run surveys the machines again after it.
+//! The state of a group can be unknown until its nodes have a valid certificate, or until its stopped
+//! nodes run. The plan is then partial, and the run surveys the machines again after it.
 //!
 //! A key that needs a restart reaches a host only in its maintenance. A wrong key therefore stops
 //! at most one node, even if all machines reboot.
 
 use std::collections::BTreeMap;
+
+use quorumlog_broker::handlers::status::health::NodeReport;
 
 use super::certificate;
 use super::error::ApplyError;
@@ -82,6 +84,7 @@ pub(super) fn plan(
             phases: &mut phases,
         };
         planner.on_all(Script::Check);
+        planner.request_restarts();
         planner.record(folder, revision);
         let renews = planner.renew(folder.text(CA_CERTIFICATE));
         if renews && survey.observed.report.is_none() && rules::has_formed(survey) {
@@ -91,7 +94,7 @@ pub(super) fn plan(
         match planner.converge() {
             // The next plan returns this refusal. It must not let the certificate expire.
             Err(_) if renews && decisions.renew_certificate => is_partial = true,
-            result => result?,
+            result => is_partial |= result? == Extent::Partial,
         }
     }
     let last = if is_partial {
@@ -107,6 +110,12 @@ pub(super) fn plan(
         deletions,
         is_partial,
     })
+}
+
+#[derive(PartialEq, Eq)]
+enum Extent {
+    Partial,
+    Complete,
 }
 
 #[derive(Clone, Copy)]
@@ -180,23 +189,63 @@ impl<'a> Planner<'a> {
         renews
     }
 
-    fn converge(&mut self) -> Result<(), ApplyError> {
-        rules::check_group(self.survey, self.decisions)?;
-        match self.survey.observed.report {
-            Some(_) => self.change_group(),
-            None => self.start_group(),
+    fn request_restarts(&mut self) {
+        let Decisions {
+            restart, reboot, ..
+        } = *self.decisions;
+        for host in self.hosts.values_mut() {
+            if reboot || (restart && host.has(Fact::Runs)) {
+                host.facts.insert(Fact::AwaitsRestart);
+            }
         }
     }
 
-    fn start_group(&mut self) -> Result<(), ApplyError> {
+    fn converge(&mut self) -> Result<Extent, ApplyError> {
+        rules::check_group(self.survey, self.decisions)?;
+        if self.survey.observed.report.is_some() {
+            return self.change_group().map(|()| Extent::Complete);
+        }
+        let nodes = &self.survey.wanted.group.nodes;
+        let must_restart = |node: &&Node| self.needs_restart(node, &node.config.reloaded_keys());
+        let outdated: Vec<_> = nodes.iter().filter(must_restart).collect();
+        // The group may work, and be unreachable only from here.
+        if rules::has_formed(self.survey) && !outdated.is_empty() {
+            if !self.decisions.no_start && self.start_stopped() {
+                return Ok(Extent::Partial);
+            }
+            if !self.is_forced() {
+                return Err(rules::no_leader(self.survey));
+            }
+            self.phase = Phase::Restart;
+            for node in outdated {
+                self.roll(&self.survey.wanted, node);
+            }
+        }
+        self.start_group();
+        Ok(Extent::Complete)
+    }
+
+    /// Starts the stopped nodes of a group without a leader. Returns whether there are any.
+    fn start_stopped(&mut self) -> bool {
+        let wanted = &self.survey.wanted;
+        let nodes = wanted.group.nodes.iter();
+        let stopped: Vec<_> = nodes.filter(|node| !self.has(node, Fact::Runs)).collect();
+        self.phase = Phase::Prepare;
+        for node in &stopped {
+            self.install(wanted, node);
+            self.launch(node);
+        }
+        for node in &stopped {
+            self.await_return(node);
+        }
+        !stopped.is_empty()
+    }
+
+    fn start_group(&mut self) {
         let wanted = &self.survey.wanted;
         let has_formed = rules::has_formed(self.survey);
         self.phase = Phase::Restart;
         for node in &wanted.group.nodes {
-            // The group may work, and be unreachable only from here.
-            if has_formed && self.needs_restart(node, &node.config.reloaded_keys()) {
-                return Err(rules::no_leader(self.survey));
-            }
             // A wrong whitelist can be the reason why no leader responds.
             let must_reload = has_formed && self.must_reload(node, &node.config.reloaded_keys());
             self.install(wanted, node);
@@ -216,7 +265,6 @@ impl<'a> Planner<'a> {
             }
             self.verify();
         }
-        Ok(())
     }
 
     fn change_group(&mut self) -> Result<(), ApplyError> {
@@ -229,16 +277,14 @@ impl<'a> Planner<'a> {
             .iter()
             .partition(|node| joins(self.survey, &Target::of(node)));
         self.check_restarts()?;
-        let is_disruptive = !joining.is_empty()
-            || !self.survey.observed.leaving.is_empty()
-            || members.iter().any(|node| self.must_roll(node));
+        let changes_voters = !joining.is_empty() || !self.survey.observed.leaving.is_empty();
         self.phase = Phase::Resume;
         self.resume(&members);
         self.phase = Phase::ListPeers;
         // The group may have changed while the operator was reading the plan.
         for node in members
             .iter()
-            .filter(|node| is_disruptive && wanted.files.contains_key(&node.host))
+            .filter(|node| changes_voters && wanted.files.contains_key(&node.host))
         {
             self.push(node, Action::AwaitSync);
         }
@@ -253,14 +299,7 @@ impl<'a> Planner<'a> {
         }
         self.phase = Phase::Restart;
         let mut nodes: Vec<_> = wanted.group.nodes.iter().collect();
-        // The address moves only once. The node of an interrupted run may already have its file.
-        nodes.sort_by_key(|node| {
-            let host = &self.survey.observed.hosts[&node.host];
-            (
-                !host.has(Fact::BeganMaintenance),
-                host.has(Fact::HoldsAddress),
-            )
-        });
+        nodes.sort_by_key(|node| self.turn(node));
         for node in nodes {
             if self.must_roll(node) {
                 self.roll(wanted, node);
@@ -270,36 +309,48 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Fails if a node must stop, while another node is out of service for a foreign reason.
+    /// Returns the place of a node in a rolling restart.
+    fn turn(&self, node: &Node) -> impl Ord + use<> {
+        let observed = &self.survey.observed;
+        let host = &observed.hosts[&node.host];
+        let target = Target::of(node);
+        let leads = observed.report_of(&target).is_some_and(NodeReport::leads);
+        (
+            // The node of an interrupted run may already have its file.
+            !host.has(Fact::BeganMaintenance),
+            // The others cannot stop while a node is impaired, and the change may repair it.
+            !host.has(Fact::Runs) || observed.is_in_sync(&target),
+            // Without a maintenance, the leadership moves only when the leader stops.
+            self.is_forced() && leads,
+            // The address moves only once.
+            host.has(Fact::HoldsAddress),
+        )
+    }
+
+    fn is_forced(&self) -> bool {
+        rules::is_forced(self.survey, self.decisions)
+    }
+
+    /// Fails if a node must stop, while the group cannot spare a node.
     fn check_restarts(&self) -> Result<(), ApplyError> {
         let Survey {
             wanted, observed, ..
         } = self.survey;
-        let group = &wanted.group;
-        let rolls = group.nodes.iter().any(|node| self.must_roll(node));
-        if rolls && !group.elects() {
-            return Err(ApplyError::NeedsPromotion(group.description.name.clone()));
-        }
+        let rolls = wanted.group.nodes.iter().any(|node| self.must_roll(node));
         if rolls {
-            rules::check_spare_voter(self.survey)?;
+            rules::check_restarts(self.survey, self.decisions)?;
         }
-        for node in group.nodes.iter().map(Target::of) {
+        for node in wanted.group.nodes.iter().map(Target::of) {
             let host = &self.hosts[&node.host];
-            let Some(member) = observed
-                .member(&node)
-                .filter(|_| !host.has(Fact::BeganMaintenance))
-            else {
-                continue;
-            };
-            let is_stopped = !host.has(Fact::Runs);
-            if member.in_maintenance && (rolls || is_stopped) {
+            if let Some(member) = observed.member(&node)
+                && member.in_maintenance
+                && !host.has(Fact::BeganMaintenance)
+                && (rolls || !host.has(Fact::Runs))
+            {
                 return Err(ApplyError::InMaintenance(
                     node.to_string(),
                     member.name.clone(),
                 ));
-            }
-            if rolls && is_stopped && member.votes && host.has(Fact::HasStore) {
-                return Err(ApplyError::Down(node.to_string()));
             }
         }
         Ok(())
@@ -309,12 +360,6 @@ impl<'a> Planner<'a> {
         let Survey {
             interim, observed, ..
         } = self.survey;
-        let is_in_sync = |node| {
-            observed
-                .report
-                .iter()
-                .any(|report| Target::of(node).is_in_sync(report))
-        };
         // An empty node waits for all its peers, so all nodes start before the first wait.
         for node in members {
             if !self.has(node, Fact::Runs) {
@@ -325,7 +370,7 @@ impl<'a> Planner<'a> {
         for node in members {
             let is_ours = self.has(node, Fact::BeganMaintenance);
             // A voter in sync may have to stay until a dead machine is replaced.
-            let rolls_now = if is_in_sync(node) {
+            let rolls_now = if observed.is_in_sync(&Target::of(node)) {
                 observed.leaving.is_empty() && self.must_roll(node)
             } else {
                 self.needs_restart(node, &[])
@@ -343,7 +388,7 @@ impl<'a> Planner<'a> {
             } else if (is_ours && !self.must_roll(node))
                 || !observed.hosts[&node.host].has(Fact::Runs)
             {
-                self.push(node, Action::AwaitService);
+                self.await_return(node);
             }
             self.end_maintenance(node);
         }
@@ -381,14 +426,27 @@ impl<'a> Planner<'a> {
     }
 
     fn roll(&mut self, rendered: &Rendered, node: &'a Node) {
-        self.run(node, Script::Mark);
-        self.host(node).facts.insert(Fact::BeganMaintenance);
-        self.push(node, Action::Drain);
+        let last_check = if self.is_forced() {
+            self.push(node, Action::AwaitSpare);
+            Action::AwaitSpare
+        } else {
+            self.run(node, Script::Mark);
+            self.host(node).facts.insert(Fact::BeganMaintenance);
+            self.push(node, Action::Drain);
+            Action::ConfirmDrained
+        };
         self.install(rendered, node);
-        self.push(node, Action::ConfirmDrained);
+        self.push(node, last_check);
         self.launch(node);
-        self.push(node, Action::AwaitService);
+        self.await_return(node);
         self.end_maintenance(node);
+    }
+
+    fn await_return(&mut self, node: &Node) {
+        match self.is_forced() {
+            true => self.push(node, Action::AwaitResponse),
+            false => self.push(node, Action::AwaitService),
+        }
     }
 
     fn end_maintenance(&mut self, node: &Node) {
@@ -471,8 +529,9 @@ impl<'a> Planner<'a> {
             keys.retain(|key, _| !ignored.contains(&key.as_str()));
             keys
         });
+        let has_other_program = host.has(Fact::RunsReplacedBinary) || self.lacks_package(host);
         host.has(Fact::Runs)
-            && (running != wanted || host.has(Fact::RunsReplacedBinary) || self.lacks_package(host))
+            && (running != wanted || has_other_program || host.has(Fact::AwaitsRestart))
     }
 
     fn lacks_package(&self, host: &Host) -> bool {
@@ -554,7 +613,10 @@ impl<'a> Planner<'a> {
             self.run(node, Script::Start);
             self.host(node).facts.insert(Fact::Enabled);
         } else if self.needs_restart(node, &[]) {
-            self.run(node, Script::Restart);
+            match self.host(node).facts.remove(&Fact::AwaitsRestart) && self.decisions.reboot {
+                true => self.push(node, Action::Reboot),
+                false => self.run(node, Script::Restart),
+            }
         }
         self.loaded.insert(node.host.clone(), node);
         let host = self.host(node);

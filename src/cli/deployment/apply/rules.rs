@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_broker::handlers::status::health::State;
 use quorumlog_config::live::Values;
 use quorumlog_config::{BrokerRole, node_id, without_secrets};
 
@@ -63,6 +64,16 @@ pub(super) struct Decisions {
     /// Confirm that the voter on this host has lost its data; the option may be repeated
     #[arg(long, value_name = "HOST")]
     pub replace: Vec<String>,
+    /// Restart all nodes, one at a time
+    #[arg(long, conflicts_with_all = ["no_start", "render_only", "convert"])]
+    pub restart: bool,
+    /// Reboot all machines, one at a time
+    #[arg(long, conflicts_with_all = ["restart", "no_start", "render_only", "convert"])]
+    pub reboot: bool,
+    /// Restart without maintenance if a group is not healthy, or has no failover. A node that a
+    /// writable group of three or more voters needs keeps running
+    #[arg(long, conflicts_with = "no_start")]
+    pub force_restart: bool,
     /// Confirm keys by which a group deletes messages earlier, even unread messages
     #[arg(long)]
     pub allow_deletion: bool,
@@ -108,6 +119,9 @@ pub(super) fn check_files(survey: &Survey, decisions: &Decisions) -> Result<(), 
     for node in &wanted.group.nodes {
         let host = &observed.hosts[&node.host];
         let files = &wanted.files[&node.host];
+        if decisions.reboot && host.has(Fact::IsLocal) {
+            return Err(ApplyError::RebootsItself(node.host.clone()));
+        }
         // Before the first start, every mistake can still be corrected.
         if host.has(Fact::HasStore) && has_formed(survey) && !is_offline(survey, decisions) {
             check_fixed(node, host, files)?;
@@ -328,9 +342,33 @@ fn check_start(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError>
     Ok(())
 }
 
-/// Fails if the skipped nodes that are down leave no voter that could stop.
-pub(super) fn check_spare_voter(survey: &Survey) -> Result<(), ApplyError> {
-    let voters = survey.wanted.group.description.nodes.len();
+/// Returns whether the restarts of the group omit the maintenance.
+pub(super) fn is_forced(survey: &Survey, decisions: &Decisions) -> bool {
+    let is_drainable = survey.wanted.group.elects() && state(survey) == Some(State::Healthy);
+    decisions.force_restart && !is_drainable
+}
+
+fn state(survey: &Survey) -> Option<State> {
+    Some(survey.observed.report.as_ref()?.health.state)
+}
+
+/// Fails if it is already clear that no node of a group with a leader may stop.
+pub(super) fn check_restarts(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError> {
+    let group = &survey.wanted.group;
+    let name = group.description.name.clone();
+    let is_forced = is_forced(survey, decisions);
+    if !group.elects() {
+        return is_forced
+            .then_some(())
+            .ok_or(ApplyError::NeedsPromotion(name));
+    }
+    if state(survey) == Some(State::Unavailable) {
+        return is_forced.then_some(()).ok_or(ApplyError::Unavailable {
+            group: name,
+            cause: survey.observed.summary.clone(),
+        });
+    }
+    let voters = group.description.nodes.len();
     let mut down = survey.wanted.skipped.clone();
     down.retain(|node| survey.observed.report_of(node).is_none());
     match down.first() {

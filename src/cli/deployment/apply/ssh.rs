@@ -39,6 +39,7 @@ const LOCK: &str = r#"umask 077; lock=/run/quorumlog-apply.lock; exec 9>>$lock
 /// By default, sshd notices a lost client only when it writes. The lock would stay for two hours.
 const HEARTBEAT: &str = r"(while sleep 5 >/dev/null 2>&1 && printf '\0'; do :; done) 9>&- &
     trap 'kill $!' EXIT";
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const PROMETHEUS_USER: &str = "prometheus";
 
 /// Returns the command that runs `words` on `host` as root.
@@ -141,6 +142,7 @@ fn parse(output: &str) -> Option<Host> {
                 host.clock = Some(UNIX_EPOCH + Duration::from_secs(seconds.parse().ok()?));
             }
             ["description", text] => host.revision = Revision::of_text(&decode(text)?),
+            ["boot", id] => host.boot_id = id.to_string(),
             ["installed", version] => host.package = Some(version.to_string()),
             ["last-installed", text] => host.last_installed = decode(text),
             ["started-with", text] => host.started_with = decode(text)?,
@@ -246,7 +248,12 @@ impl Machines for Ssh {
             .shell(host)
             .install("observe", &HostFiles::new())
             .unwrap_or_default();
-        parse(&output).ok_or_else(|| unreachable(host, "the step `install observe` has failed"))
+        let mut state = parse(&output)
+            .ok_or_else(|| unreachable(host, "the step `install observe` has failed"))?;
+        if std::fs::read_to_string(BOOT_ID).is_ok_and(|own| own.trim() == state.boot_id) {
+            state.facts.insert(Fact::IsLocal);
+        }
+        Ok(state)
     }
 
     fn is_locked(&mut self, host: &str) -> bool {

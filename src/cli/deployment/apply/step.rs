@@ -55,6 +55,12 @@ pub(super) enum Action {
     /// Waits again, directly before the stop. A package can take minutes.
     ConfirmDrained,
     EndMaintenance,
+    /// Waits until a stop without maintenance leaves the group no worse than it is.
+    AwaitSpare,
+    /// Reboots the machine, and waits until it has returned.
+    Reboot,
+    /// Waits until the node responds. Its group may still be unavailable.
+    AwaitResponse,
     AwaitLoaded(Loaded),
     AwaitSync,
     /// Waits until the node is in sync, and responds to this machine.
@@ -90,6 +96,7 @@ impl Step {
             Action::Run(Script::Serve, _) => "enable and start services",
             Action::Run(Script::Retire, _) => "disable the services, and keep the data",
             Action::Run(Script::Seal, _) => "delete the admin's password",
+            Action::Reboot => "reboot the machine",
             Action::Drain => "begin maintenance",
             Action::EndMaintenance => "end maintenance",
             Action::AddVoter => "add the voter",

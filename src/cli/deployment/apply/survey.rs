@@ -112,6 +112,10 @@ impl Observed {
         self.member(node)?.report.as_ref()
     }
 
+    pub fn is_in_sync(&self, node: &Target) -> bool {
+        self.report.iter().any(|report| node.is_in_sync(report))
+    }
+
     /// Omits a described member, whose replacement the operator has called off.
     fn find_retired(&self, group: &Group) -> BTreeSet<String> {
         let recorded = self

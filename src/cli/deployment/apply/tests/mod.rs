@@ -2,6 +2,7 @@
 
 mod certificates;
 mod model;
+mod outages;
 mod teams;
 
 use std::time::Duration;
@@ -27,7 +28,9 @@ const SUCCESSOR: &str = "n3: {host: 10.9.0.4}";
 const SECOND_GROUP: &str = "\n- name: b\n  address: 10.9.0.78\n  \
     nodes: {n0: {host: 10.9.1.1}, n1: {host: 10.9.1.2}, n2: {host: 10.9.1.3}}";
 /// All flags that confirm or widen a change.
-const FLAGS: [&str; 7] = [
+const FLAGS: [&str; 9] = [
+    "--force-restart",
+    "--reboot",
     "--renew-certificate",
     "--allow-deletion",
     "--overwrite",
@@ -87,6 +90,7 @@ impl Site {
     fn apply(&mut self, options: &str) -> Result<(), CliError> {
         let args =
             CommandLine::parse_from(format!("apply prod --yes {options}").split_whitespace()).args;
+        self.model.is_careless = args.waits.ignore_clients;
         self.model.changes.clear();
         self.model.output.clear();
         let mut folder = Folder::open(&self.workspace.path("")).map_err(CliError::of)?;
@@ -384,8 +388,6 @@ fn no_node_stops_while_another_is_out_of_service() {
     let mut site = Site::running();
     let whole = site.model.clone();
     site.set(KEY);
-    site.model.stop(N2);
-    site.assert_refused("", "systemctl start quorumlog");
     site.model.lose(N2);
     site.assert_refused("", "replace-a-machine");
     site.model = whole.clone();

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use quorumlog_broker::client::ClientError;
 use quorumlog_broker::handlers::placement::rules::may_stop;
 use quorumlog_broker::handlers::status::health::{
-    GroupReport, Member, NodeReport, ProtectionReport,
+    GroupReport, Member, NodeReport, ProtectionReport, State,
 };
 use quorumlog_broker::tls::Validity;
 use quorumlog_config::Config;
@@ -52,6 +52,12 @@ pub struct Model {
     pub processes: BTreeMap<String, Process>,
     pub groups: BTreeMap<String, Group>,
     pub dead: BTreeSet<String>,
+    /// The hosts whose nodes have no connection with their peers.
+    pub cut_off: BTreeSet<String>,
+    /// The hosts whose client ports the admin cannot reach.
+    pub hidden: BTreeSet<String>,
+    /// The disk usage of each host, in percent.
+    pub disk_usage: BTreeMap<String, u8>,
     pub locked_by_other: Option<String>,
     pub overrides: Values,
     pub protection: ProtectionReport,
@@ -63,6 +69,8 @@ pub struct Model {
     pub changes_max: Option<usize>,
     /// A host that dies when the next maintenance begins.
     pub dies_later: Option<String>,
+    /// Whether the run has a flag by which clients may notice a restart.
+    pub is_careless: bool,
     pub output: String,
     /// The time by which the clocks of the hosts and the clients are ahead of the real time.
     pub age: Duration,
@@ -158,9 +166,22 @@ impl Model {
                 .members
                 .iter()
                 .find(|member| member.address.as_ref() == Some(&address))
+            && (voter.in_maintenance || report.health.state == State::Healthy)
+            && let Err(why) = may_stop(voter, &report.members)
         {
-            may_stop(voter, &report.members).expect(host);
+            assert!(self.is_careless, "{host}: {why}");
         }
+        let mut without = self.clone();
+        without.stop(host);
+        for name in self.groups.keys() {
+            let is_lost = self.is_writable(name) && !without.is_writable(name);
+            assert!(!is_lost, "{name} needs {host}");
+        }
+    }
+
+    fn is_full(&self, host: &str) -> bool {
+        let limit = self.processes[host].config.retention.refused_percent;
+        self.disk_usage.get(host).is_some_and(|used| *used > limit)
     }
 
     fn copy(&mut self, name: &str, files: &HostFiles) {
@@ -190,7 +211,7 @@ impl Model {
         let mut configs = self
             .processes
             .iter()
-            .filter(|(host, _)| self.has_valid_certificate(host))
+            .filter(|(host, _)| self.has_valid_certificate(host) && !self.hidden.contains(*host))
             .map(|(_, process)| process)
             .filter(admits)
             .map(|process| &process.config);
@@ -202,9 +223,12 @@ impl Model {
             .ok_or_else(|| no_response(address))
     }
 
+    /// Returns the voters that run, and are connected with each other.
     fn running<'a>(&self, group: &'a Group) -> Vec<&'a String> {
-        let runs = |name: &&String| self.processes.contains_key(&group.voters[*name]);
-        group.voters.keys().filter(runs).collect()
+        let runs =
+            |host: &String| self.processes.contains_key(host) && !self.cut_off.contains(host);
+        let voters = group.voters.iter().filter(|(_, host)| runs(host));
+        voters.map(|(name, _)| name).collect()
     }
 
     fn leader<'a>(&self, group: &'a Group) -> Option<&'a String> {
@@ -213,17 +237,25 @@ impl Model {
         let has_formed = group.has_prometheus || running.len() == group.voters.len();
         let has_majority = running.len() > group.voters.len() / 2;
         let candidates = running.into_iter().filter(|_| has_formed && has_majority);
-        candidates.min_by_key(|name| group.maintenance.contains_key(*name))
+        candidates.min_by_key(|name| {
+            let is_full = self.is_full(&group.voters[*name]);
+            (is_full, group.maintenance.contains_key(*name))
+        })
     }
 
-    pub fn is_writable(&self, group: &str) -> bool {
-        self.leader(&self.groups[group]).is_some()
+    pub fn is_writable(&self, name: &str) -> bool {
+        let group = &self.groups[name];
+        let leader = self.leader(group);
+        leader.is_some_and(|leader| !self.is_full(&group.voters[leader]))
     }
 
     fn member(&self, group: &Group, name: &str, leader: Option<&String>) -> Member {
         let address = format!("{}:10911", group.voters[name]);
-        let replica =
-            |name| serde_json::from_value(json!({"name": name, "in_sync": true})).unwrap();
+        let running = self.running(group);
+        let replica = |name| {
+            let in_sync = running.contains(&name);
+            serde_json::from_value(json!({"name": name, "in_sync": in_sync})).unwrap()
+        };
         let since = |(name, begun): (&String, &Duration)| {
             (name.clone(), (self.now - *begun).as_millis() as u64)
         };
@@ -241,6 +273,11 @@ impl Model {
                 ready: true,
                 version: process.version.clone().unwrap_or_default(),
                 has_write_stream: true,
+                disk_full: self.is_full(&group.voters[name]),
+                refuses: self
+                    .is_full(&group.voters[name])
+                    .then(|| "disk full".into()),
+                since_quorum_ms: Some(0),
                 reaches: self.running(group).into_iter().cloned().collect(),
                 replicas: group.voters.keys().map(replica).collect(),
                 maintenance: group.maintenance.iter().map(since).collect(),
@@ -303,7 +340,7 @@ impl Machines for Model {
 
     fn run(&mut self, name: &str, step: Script, files: &HostFiles) -> Result<(), HostError> {
         self.observe(name)?;
-        if [Script::Restart, Script::Retire].contains(&step) {
+        if [Script::Restart, Script::Reboot, Script::Retire].contains(&step) {
             self.assert_may_stop(name);
         }
         let package = self.package.clone();
@@ -321,6 +358,11 @@ impl Machines for Model {
             }
             Script::Copy => self.copy(name, files),
             Script::Start | Script::Restart => self.start(name),
+            Script::Reboot => {
+                assert!(host.has(Fact::Enabled), "{name} would not start its node");
+                host.boot_id.push('+');
+                self.start(name);
+            }
             Script::Reload => self.reload(name),
             Script::Serve => {
                 host.facts.extend([Fact::Enabled, Fact::RunsKeepalived]);
@@ -337,12 +379,28 @@ impl Machines for Model {
     }
 
     fn report(&mut self, address: &str) -> Result<GroupReport, RequestError> {
-        let group = &self.groups[&self.config_at(address)?.broker_name];
+        let config = self.config_at(address)?;
+        let group = &self.groups[&config.broker_name];
         let voters = &group.voters;
-        let running = self.running(group);
-        let leader = self.leader(group);
-        let is_healthy = running.len() == voters.len() && group.maintenance.is_empty();
-        let state = if is_healthy { "healthy" } else { "degraded" };
+        let (running, leader) = match self.cut_off.contains(&config.broker_host) {
+            true => {
+                let own = voters.keys().filter(|name| *name == config.node_name());
+                (own.collect(), None)
+            }
+            false => (self.running(group), self.leader(group)),
+        };
+        let is_fit = |name: &&String| !self.is_full(&voters[*name]);
+        let fit = running.iter().copied().filter(is_fit).count();
+        let state = match leader.filter(is_fit) {
+            None => "unavailable",
+            Some(_) if fit == voters.len() && group.maintenance.is_empty() => "healthy",
+            Some(_) => "degraded",
+        };
+        let member = |name| {
+            let mut member = self.member(group, String::as_str(name), leader);
+            member.report.take_if(|_| !running.contains(&name));
+            member
+        };
         let health = json!({"state": state, "summary": format!("{running:?} run"), "advice": ""});
         Ok(GroupReport {
             health: serde_json::from_value(health).unwrap(),
@@ -351,10 +409,7 @@ impl Machines for Model {
             mode: String::new(),
             seen_from: String::new(),
             leader: leader.cloned(),
-            members: voters
-                .keys()
-                .map(|name| self.member(group, name, leader))
-                .collect(),
+            members: voters.keys().map(member).collect(),
             notes: Vec::new(),
         })
     }
