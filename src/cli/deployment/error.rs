@@ -43,6 +43,10 @@ pub(super) enum FolderError {
     NoHttpPort,
     #[error("keepalived needs {0}. Change that, or use a load balancer and --external-balancer")]
     Keepalived(&'static str),
+    #[error(
+        "{0} is no package of quorumlog: {1}. Correct `package`, and check that dpkg is installed"
+    )]
+    Package(String, String),
     #[error("cluster.yaml: {0}")]
     Syntax(#[from] serde_norway::Error),
     #[error("{0:?} is invalid here. Use {1}")]

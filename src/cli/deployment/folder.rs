@@ -13,6 +13,7 @@ use super::backup::{RESTIC_ENVIRONMENT, RESTIC_PASSWORD};
 use super::description::{self, Description};
 use super::draft::{Draft, properties};
 use super::error::FolderError;
+use super::package::Package;
 use super::revision::Revision;
 use crate::secure::{self, CA_CERTIFICATE, CA_KEY, CLIENT, Content, Entries, SecureError};
 
@@ -47,6 +48,8 @@ pub(super) struct Folder {
     pub sources: Entries,
     /// The time of this machine at which the present command has issued the certificate.
     pub issued: Option<SystemTime>,
+    /// The package of the description, after [`Folder::read_package`].
+    pub package: Option<Package>,
 }
 
 /// Reads a text. Comments may have another encoding; the parser rejects such a value.
@@ -98,6 +101,7 @@ impl Folder {
             description,
             sources,
             issued: None,
+            package: None,
         };
         Draft::new(Path::new(SECRET_KEYS), folder.text(SECRET_KEYS))?;
         // The error omits the key, which may be a part of a secret.
@@ -127,15 +131,28 @@ impl Folder {
         self.sources.get(name.as_ref()).map_or("", Content::text)
     }
 
-    /// Returns the [digest](Revision::digest) of the description, whose package has `version`.
-    pub fn digest(&self, version: Option<&str>) -> u32 {
+    /// Reads the package, if the description names one, and returns its path. Blocks.
+    pub fn read_package(&mut self) -> Result<Option<PathBuf>, FolderError> {
+        let name = self.description.package.as_ref();
+        let path = name.map(|name| self.path(name));
+        self.package = path.as_deref().map(Package::read).transpose()?;
+        Ok(path)
+    }
+
+    /// Returns the Debian version that all hosts must have.
+    pub fn version(&self) -> Option<&str> {
+        Some(&self.package.as_ref()?.version)
+    }
+
+    /// Returns the [digest](Revision::digest) of the description.
+    pub fn digest(&self) -> u32 {
         let description = self.description_at(None);
         let groups = self.description.groups.iter();
         let nodes = groups.flat_map(|group| group.nodes.values());
         let bases = nodes
             .flat_map(|node| &node.base)
             .map(|base| self.text(base));
-        let texts = bases.chain([description.as_str()]).chain(version);
+        let texts = bases.chain([description.as_str()]).chain(self.version());
         texts.fold(0, |sum, text| crc32c::crc32c_append(sum, text.as_bytes()))
     }
 

@@ -17,5 +17,6 @@ mod files;
 mod folder;
 pub(crate) mod init;
 mod nodes;
+mod package;
 mod revision;
 mod template;

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use quorumlog_config::{BrokerRole, Config, security_dir};
+use quorumlog_config::{BrokerRole, Config, ConfigErrors, security_dir};
 
-use super::description::{GroupDescription, bracketed};
+use super::description::{FILE, GroupDescription, bracketed};
 use super::draft::{Draft, SECURITY_DIR, properties};
 use super::error::FolderError;
 use super::folder::{Folder, SECRET_KEYS};
@@ -92,7 +92,9 @@ fn build_group(
                 draft.set_default("namesrvListenPort", "9876", reason);
             }
         }
-        nodes.push(validate(draft, id, &node.host)?);
+        let base = node.base.as_ref().map_or("", |path| folder.text(path));
+        let checked = validate(draft, id, &node.host);
+        nodes.push(checked.map_err(|error| at_source(error, base, id))?);
     }
     Ok(Group {
         description: group.clone(),
@@ -210,6 +212,21 @@ fn validate(draft: Draft, id: &str, host: &str) -> Result<Node, FolderError> {
         text: draft.text,
         config,
     })
+}
+
+/// Makes the errors in a rendered file name the file that the operator has edited. The lines of
+/// the node's `base` file come first, and keep their numbers.
+fn at_source(mut error: FolderError, base: &str, id: &str) -> FolderError {
+    let base_lines = base.lines().count();
+    if let FolderError::Config(ConfigErrors(errors)) = &mut error {
+        for error in errors {
+            if base.is_empty() || error.line > Some(base_lines) {
+                error.file = format!("{FILE}, node {id}");
+                error.line = None;
+            }
+        }
+    }
+    error
 }
 
 fn is_ip_address(host: &str) -> bool {

@@ -15,9 +15,16 @@ pub(super) enum ApplyError {
     #[error("{0}. Correct the cause, and repeat the command")]
     Request(#[from] RequestError),
     #[error(
-        "{0} is no package of quorumlog: {1}. Correct `package`, and check that dpkg is installed"
+        "the package is for {package}, but {host} has {own}. Name the right file in `package`. For \
+         mixed machines, omit that field, and install the packages yourself"
     )]
-    Package(String, String),
+    Architecture {
+        host: String,
+        own: String,
+        package: String,
+    },
+    #[error("the package is on hold on {0}. Run `ssh {0} sudo apt-mark unhold quorumlog`")]
+    Held(String),
     #[error(
         "{file} on {host} has other content than this tool installed.{differences}\nPut the edit \
          into cluster.yaml, or discard it with --overwrite"
@@ -116,6 +123,16 @@ pub(super) enum ApplyError {
         "{0} has a data directory, but is no member. Move /var/lib/quorumlog/store to a safe place"
     )]
     ForeignData(String),
+    #[error(
+        "{host} has the data of the removed member {id}. Run `ssh {host} sudo systemctl disable \
+         --now quorumlog`, and move /var/lib/quorumlog/store there to a safe place"
+    )]
+    FormerMember { host: String, id: String },
+    #[error(
+        "{group} rejects the admin: {cause}\nIf the password has changed, write it into the \
+         folder's client.conf. Otherwise check adminWhitelist"
+    )]
+    Denied { group: String, cause: String },
     #[error("cluster.yaml lacks the member {0}. Restore its entry, or confirm with --remove {1}")]
     UnconfirmedRemoval(String, String),
     #[error(

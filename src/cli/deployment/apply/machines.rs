@@ -57,6 +57,8 @@ pub(super) enum Fact {
     HasStore,
     HasData,
     HoldsAddress,
+    /// The package is on hold, so apt would refuse another version.
+    HoldsPackage,
     /// This program runs on the machine.
     IsLocal,
     /// Only the planner sets this fact, for a restart or a reboot that the operator has requested.
@@ -86,6 +88,8 @@ pub(super) struct Host {
     pub revision: Option<Revision>,
     /// The version of the installed Debian package.
     pub package: Option<String>,
+    /// The machine's Debian architecture.
+    pub architecture: String,
     /// The machine's time at the observation.
     pub clock: Option<SystemTime>,
     /// The kernel's random id, which changes with each boot.
@@ -126,6 +130,8 @@ pub(super) enum HostError {
     Unreachable { host: String, cause: String },
     #[error("another run holds the lock of {host}: {holder}. Wait for it, or end that process")]
     Locked { host: String, holder: String },
+    #[error("{0} and {1} are the same machine. Give each node of cluster.yaml its own machine")]
+    SameMachine(String, String),
     #[error("{host}: {output}\nCorrect the cause, and repeat the command")]
     Failed { host: String, output: String },
 }
@@ -164,7 +170,11 @@ pub(super) trait Machines {
             if best.as_ref().is_ok_and(|report| report.leader.is_some()) {
                 break;
             }
-            best = self.report(address).or(best);
+            // A response says more than a timeout.
+            best = match (best, self.report(address)) {
+                (Err(silent), Err(error)) if silent.code().is_none() => Err(error),
+                (best, next) => next.or(best),
+            };
         }
         best
     }

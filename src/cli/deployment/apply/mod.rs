@@ -17,8 +17,8 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use quorumlog_broker::client::Connector;
@@ -85,38 +85,30 @@ pub(crate) fn run(args: &ApplyArgs, client_config: Option<PathBuf>) -> CliResult
         println!("updated the files in {dir}");
         return Ok(ExitCode::SUCCESS);
     }
+    let mut machines = connect(&mut folder, client_config)?;
+    apply(args, &folder, &mut machines).map(|()| ExitCode::SUCCESS)
+}
+
+/// Reads the package, and returns the real machines with the admin's login.
+fn connect(folder: &mut Folder, client_config: Option<PathBuf>) -> Result<Ssh, CliError> {
+    let groups = checked_groups(folder).map_err(CliError::of)?;
     let connector = if groups[0].first_data_node().is_secured && client_config.is_none() {
-        connector_of_admin(&folder)?
+        connector_of_admin(folder)?
     } else {
         Identity::load(client_config)?;
         connector(REQUEST_TIMEOUT)
     };
-    let package = folder
-        .description
-        .package
-        .as_ref()
-        .map(|name| folder.path(name));
-    let version = package
-        .as_deref()
-        .map(version_of)
-        .transpose()
-        .map_err(CliError::of)?;
-    let mut machines = Ssh::new(
+    let package = folder.read_package().map_err(CliError::of)?;
+    Ok(Ssh::new(
         connector,
         package.unwrap_or_default(),
         folder.text(PROMETHEUS_PASSWORD),
-    );
-    apply(args, &folder, version.as_deref(), &mut machines).map(|()| ExitCode::SUCCESS)
+    ))
 }
 
-fn apply(
-    args: &ApplyArgs,
-    folder: &Folder,
-    package: Option<&str>,
-    machines: &mut dyn Machines,
-) -> Result<(), CliError> {
+fn apply(args: &ApplyArgs, folder: &Folder, machines: &mut dyn Machines) -> Result<(), CliError> {
     for stage in 0..STAGES_MAX {
-        let (surveys, plan) = prepare(args, folder, package, machines).map_err(|error| {
+        let (surveys, plan) = prepare(args, folder, machines).map_err(|error| {
             let result = match stage {
                 0 => "Nothing was changed.",
                 _ => "Only the steps above were taken.",
@@ -145,11 +137,10 @@ fn apply(
 fn prepare(
     args: &ApplyArgs,
     folder: &Folder,
-    package: Option<&str>,
     machines: &mut dyn Machines,
 ) -> Result<(Vec<Survey>, Plan), ApplyError> {
     let surveys = survey(folder, &args.decisions.skip, machines)?;
-    let plan = plan::plan(folder, &surveys, package, &args.decisions)?;
+    let plan = plan::plan(folder, &surveys, &args.decisions)?;
     execute(&plan.checks, &surveys, &args.waits, machines)?;
     Ok((surveys, plan))
 }
@@ -259,6 +250,10 @@ fn describe(plan: &Plan, surveys: &[Survey]) -> String {
     } in surveys
     {
         let name = &wanted.group.description.name;
+        if observed.report.is_none() && observed.hosts.values().any(|host| host.has(Fact::Runs)) {
+            let cause = &observed.summary;
+            lines.push(format!("warning: no leader of {name} responds: {cause}"));
+        }
         for (key, value) in &observed.overrides {
             lines.push(format!(
                 "note: in {name}, `quorumlog config set {key}={value}` overrides the files"
@@ -296,21 +291,4 @@ fn connector_of_admin(folder: &Folder) -> Result<Connector, CliError> {
         ..Identity::default()
     };
     Ok(Connector::new(identity.net(), REQUEST_TIMEOUT).with_credentials(config.credentials))
-}
-
-/// Returns the version of a Debian package of quorumlog. Blocks.
-fn version_of(package: &Path) -> Result<String, ApplyError> {
-    let invalid =
-        |cause: &str| ApplyError::Package(package.display().to_string(), cause.trim().into());
-    let done = Command::new("dpkg-deb").arg("--show").arg(package).output();
-    let done = done.map_err(|error| invalid(&format!("dpkg-deb: {error}")))?;
-    let text = String::from_utf8_lossy(if done.status.success() {
-        &done.stdout
-    } else {
-        &done.stderr
-    });
-    let version = text
-        .strip_prefix("quorumlog\t")
-        .ok_or_else(|| invalid(&text))?;
-    Ok(version.trim().to_string())
 }

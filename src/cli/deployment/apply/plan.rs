@@ -36,6 +36,7 @@ use crate::deployment::files::{
 };
 use crate::deployment::folder::Folder;
 use crate::deployment::nodes::Node;
+use crate::deployment::package::program_version;
 use crate::deployment::revision::Revision;
 use crate::secure::CA_CERTIFICATE;
 
@@ -50,21 +51,23 @@ pub(super) struct Plan {
     pub is_partial: bool,
 }
 
-/// Returns the steps in order. `package` is the version that all hosts must have.
+/// Returns the steps in order.
 pub(super) fn plan(
     folder: &Folder,
     surveys: &[Survey],
-    package: Option<&str>,
     decisions: &Decisions,
 ) -> Result<Plan, ApplyError> {
-    let revision = rules::revision(folder, surveys, package)?;
+    let package = folder.version();
+    let revision = rules::revision(folder, surveys)?;
     certificate::check(folder, surveys)?;
     let mut deletions = BTreeMap::new();
     let mut phases: [Vec<Step>; PHASES] = Default::default();
     let mut is_partial = false;
     for (group, survey) in surveys.iter().enumerate() {
         rules::check_files(survey, decisions)?;
-        rules::check_package(survey, package)?;
+        if let Some(package) = &folder.package {
+            rules::check_package(survey, package)?;
+        }
         let keys = rules::deleting_keys(survey, package).join(", ");
         if !keys.is_empty() {
             let group = survey.wanted.group.description.name.clone();
@@ -208,8 +211,16 @@ impl<'a> Planner<'a> {
         let nodes = &self.survey.wanted.group.nodes;
         let must_restart = |node: &&Node| self.needs_restart(node, &node.config.reloaded_keys());
         let outdated: Vec<_> = nodes.iter().filter(must_restart).collect();
+        // Only a new whitelist or a stopped node can end a denial.
+        let is_unchanged = |node: &Node| {
+            self.has(node, Fact::Runs) && !self.must_reload(node, &node.config.reloaded_keys())
+        };
+        let has_formed = rules::has_formed(self.survey);
+        if has_formed && self.survey.observed.is_denied && nodes.iter().all(is_unchanged) {
+            return Err(rules::no_leader(self.survey));
+        }
         // The group may work, and be unreachable only from here.
-        if rules::has_formed(self.survey) && !outdated.is_empty() {
+        if has_formed && !outdated.is_empty() {
             if !self.decisions.no_start && self.start_stopped() {
                 return Ok(Extent::Partial);
             }
@@ -649,7 +660,7 @@ impl<'a> Planner<'a> {
         self.phase = Phase::Verify;
         self.push(first, Action::AwaitHealth);
         if let Some(version) = self.package {
-            self.push(first, Action::CheckVersion(version.replace('~', "-")));
+            self.push(first, Action::CheckVersion(program_version(version)));
         }
         // The file marks a first start that is incomplete. An open group may still need it.
         let unsealed: Vec<_> = group

@@ -14,6 +14,7 @@ use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF, SERVER_KEY};
 use crate::deployment::folder::Folder;
 use crate::deployment::nodes::Node;
+use crate::deployment::package::{Package, program_version};
 use crate::deployment::revision::{self, Revision};
 
 const NAMES: &str = "broker-groups.md#add-a-group";
@@ -122,6 +123,10 @@ pub(super) fn check_files(survey: &Survey, decisions: &Decisions) -> Result<(), 
         if decisions.reboot && host.has(Fact::IsLocal) {
             return Err(ApplyError::RebootsItself(node.host.clone()));
         }
+        if let Some(id) = former_id(survey, node) {
+            let host = node.host.clone();
+            return Err(ApplyError::FormerMember { host, id });
+        }
         // Before the first start, every mistake can still be corrected.
         if host.has(Fact::HasStore) && has_formed(survey) && !is_offline(survey, decisions) {
             check_fixed(node, host, files)?;
@@ -143,20 +148,35 @@ pub(super) fn check_group(survey: &Survey, decisions: &Decisions) -> Result<(), 
     }
 }
 
-/// Fails if the group would lose a promise with the version `package`.
-pub(super) fn check_package(survey: &Survey, package: Option<&str>) -> Result<(), ApplyError> {
+/// Fails if a host cannot install `package`, or if the group would lose a promise with it.
+pub(super) fn check_package(survey: &Survey, package: &Package) -> Result<(), ApplyError> {
+    for Node { host: name, .. } in &survey.wanted.group.nodes {
+        let host = &survey.observed.hosts[name];
+        if host.package.as_ref() == Some(&package.version) {
+            continue;
+        }
+        if host.architecture != package.architecture {
+            return Err(ApplyError::Architecture {
+                host: name.clone(),
+                own: host.architecture.clone(),
+                package: package.architecture.clone(),
+            });
+        }
+        if host.has(Fact::HoldsPackage) {
+            return Err(ApplyError::Held(name.clone()));
+        }
+    }
     let members = survey.observed.report.iter().flat_map(|of| &of.members);
     let mut reports = members.flat_map(|member| &member.report);
-    match package.filter(|version| keeps_only_the_log(version)) {
-        Some(version) if reports.any(|node| node.protection.groups > 0) => {
-            Err(ApplyError::EndsProtection(version.to_string()))
-        }
-        _ => Ok(()),
+    if keeps_only_the_log(&package.version) && reports.any(|node| node.protection.groups > 0) {
+        return Err(ApplyError::EndsProtection(package.version.clone()));
     }
+    Ok(())
 }
 
 /// Returns whether a version knows neither protected groups nor kept dead letters.
 fn keeps_only_the_log(version: &str) -> bool {
+    let version = program_version(version);
     ["1.0.", "1.1."].iter().any(|old| version.starts_with(old))
 }
 
@@ -176,17 +196,13 @@ pub(super) fn deleting_keys(survey: &Survey, package: Option<&str>) -> Vec<&'sta
 }
 
 /// Returns the revision of the run. Fails if the description has not seen the latest revision.
-pub(super) fn revision(
-    folder: &Folder,
-    surveys: &[Survey],
-    package: Option<&str>,
-) -> Result<Revision, ApplyError> {
+pub(super) fn revision(folder: &Folder, surveys: &[Survey]) -> Result<Revision, ApplyError> {
     let hosts = surveys.iter().flat_map(|survey| &survey.observed.hosts);
     // A machine may have belonged to another cluster.
     let mut own = hosts.filter(|(_, host)| folder.owns(host.file(SERVER_KEY)));
     let on_hosts: Vec<_> = own.clone().filter_map(|(_, host)| host.revision).collect();
     let seen = folder.description.revision;
-    revision::next(seen, folder.digest(package), &on_hosts).map_err(|latest| {
+    revision::next(seen, folder.digest(), &on_hosts).map_err(|latest| {
         let found = own.find(|(_, host)| host.revision == Some(latest));
         let (host, _) = found.expect("the description has not seen the revision of a host");
         ApplyError::Outdated {
@@ -212,6 +228,15 @@ pub(super) fn has_formed(survey: &Survey) -> bool {
         .hosts
         .values()
         .any(|host| host.has(Fact::HasData))
+}
+
+/// Returns the id under which the host of a joining node has the data of a removed member.
+fn former_id(survey: &Survey, node: &Node) -> Option<String> {
+    let host = &survey.observed.hosts[&node.host];
+    let id = host.keys().remove("dLegerSelfId")?;
+    let mut members = survey.observed.report.as_ref()?.members.iter();
+    let is_member = members.any(|member| node_id(&member.name) == node_id(&id));
+    (host.has(Fact::HasStore) && id != node.id && !is_member).then_some(id)
 }
 
 /// An edit is harmless once the description has it too.
@@ -380,9 +405,11 @@ pub(super) fn check_restarts(survey: &Survey, decisions: &Decisions) -> Result<(
 }
 
 pub(super) fn no_leader(survey: &Survey) -> ApplyError {
-    ApplyError::NoLeader {
-        group: survey.wanted.group.description.name.clone(),
-        cause: survey.observed.summary.clone(),
+    let group = survey.wanted.group.description.name.clone();
+    let cause = survey.observed.summary.clone();
+    match survey.observed.is_denied {
+        true => ApplyError::Denied { group, cause },
+        false => ApplyError::NoLeader { group, cause },
     }
 }
 

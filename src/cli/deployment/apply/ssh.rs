@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, PipeReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -33,8 +34,9 @@ const OPTIONS: [&str; 4] = [
 ];
 /// The start of the line that ends the output of a script. Its exit status follows.
 const END: &str = "quorumlog-exit-status ";
+/// The second line of the file has the variable `run`, which names the run and its host.
 const LOCK: &str = r#"umask 077; lock=/run/quorumlog-apply.lock; exec 9>>$lock
-    if flock --wait 3 9; then echo "process $$ of ${SUDO_USER:-root}, since $(date)" >$lock
+    if flock --wait 3 9; then printf '%s\n' "process $$ of ${SUDO_USER:-root}, since $(date)" "$run" >$lock
     else cat $lock; false; fi"#;
 /// By default, sshd notices a lost client only when it writes. The lock would stay for two hours.
 const HEARTBEAT: &str = r"(while sleep 5 >/dev/null 2>&1 && printf '\0'; do :; done) 9>&- &
@@ -143,6 +145,7 @@ fn parse(output: &str) -> Option<Host> {
             }
             ["description", text] => host.revision = Revision::of_text(&decode(text)?),
             ["boot", id] => host.boot_id = id.to_string(),
+            ["architecture", name] => host.architecture = name.to_string(),
             ["installed", version] => host.package = Some(version.to_string()),
             ["last-installed", text] => host.last_installed = decode(text),
             ["started-with", text] => host.started_with = decode(text)?,
@@ -167,6 +170,8 @@ pub(super) struct Ssh {
     prometheus_password: String,
     shells: BTreeMap<String, Shell>,
     started: Instant,
+    /// Distinguishes the locks of this run from those of other runs.
+    run_id: String,
 }
 
 impl Ssh {
@@ -177,6 +182,7 @@ impl Ssh {
             prometheus_password: prometheus_password.trim().to_string(),
             shells: BTreeMap::new(),
             started: Instant::now(),
+            run_id: RandomState::new().hash_one(()).to_string(),
         }
     }
 
@@ -186,13 +192,21 @@ impl Ssh {
             Shell::open(host).map_err(|error| unreachable(host, format!("ssh: {error}")))?;
         // This skips the banner of the login.
         shell.run("command -v flock || { echo flock is missing; false; }")?;
-        shell.run(LOCK).map_err(|error| match error {
-            HostError::Failed { host, output } => HostError::Locked {
-                host,
-                holder: output,
-            },
-            error => error,
-        })?;
+        match shell.run(&format!("run='{} {host}'; {LOCK}", self.run_id)) {
+            Err(HostError::Failed { host, output }) => {
+                let (holder, run) = output.split_once('\n').unwrap_or((&output, ""));
+                return Err(match run.split_once(' ') {
+                    Some((id, other)) if id == self.run_id && other != host => {
+                        HostError::SameMachine(host, other.to_string())
+                    }
+                    _ => HostError::Locked {
+                        host,
+                        holder: holder.to_string(),
+                    },
+                });
+            }
+            result => result?,
+        };
         shell.run(HEARTBEAT)?;
         Ok(shell)
     }

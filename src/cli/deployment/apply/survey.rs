@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
 use quorumlog_config::live::Values;
 use quorumlog_config::{RetentionConfig, node_id};
+use quorumlog_protocol::codes::response;
 
 use super::error::ApplyError;
 use super::machines::{Fact, FileOrigin, Host, HostError, Machines};
@@ -80,6 +81,8 @@ pub(super) struct Observed {
     pub report: Option<GroupReport>,
     /// The group's health, or the reason why no node has responded.
     pub summary: String,
+    /// Whether the nodes have rejected the admin's login or address.
+    pub is_denied: bool,
     pub overrides: Values,
     /// The limits by which the group deletes messages, if a host has its data.
     pub retention: Option<RetentionConfig>,
@@ -284,6 +287,9 @@ fn observe(
     let addresses = addresses(group);
     let report = machines.best_report(&addresses);
     let mut observed = Observed {
+        is_denied: report
+            .as_ref()
+            .is_err_and(|error| error.code() == Some(response::NO_PERMISSION)),
         summary: report
             .as_ref()
             .map_or_else(ToString::to_string, |report| report.health.summary.clone()),

@@ -143,6 +143,7 @@ fn new_folder(args: &InitArgs, mut group: GroupDescription) -> Result<Folder, Fo
         description,
         sources,
         issued: None,
+        package: None,
     })
 }
 

@@ -17,6 +17,7 @@ use crate::deployment::description::FILE;
 use crate::deployment::files::BROKER_CONF;
 use crate::deployment::folder::{CERTIFICATE, Folder, SECRET_KEYS};
 use crate::deployment::init::tests::{CONTROLLER, DLEDGER, NEW, OLD, Workspace};
+use crate::deployment::package::Package;
 use crate::error::CliError;
 
 const N0: &str = "10.9.0.1";
@@ -52,6 +53,8 @@ struct Site {
     model: Model,
     /// The time by which the admin's clock is ahead of the hosts.
     admin_skew: Duration,
+    /// The architecture of the description's package.
+    architecture: &'static str,
 }
 
 impl Site {
@@ -62,6 +65,7 @@ impl Site {
             workspace,
             model: Model::default(),
             admin_skew: Duration::ZERO,
+            architecture: "amd64",
         }
     }
 
@@ -98,12 +102,11 @@ impl Site {
         folder
             .update_certificate(args.decisions.renew_certificate, now)
             .map_err(CliError::of)?;
-        apply(
-            &args,
-            &folder,
-            self.model.package.clone().as_deref(),
-            &mut self.model,
-        )
+        folder.package = self.model.package.clone().map(|version| Package {
+            version,
+            architecture: self.architecture.into(),
+        });
+        apply(&args, &folder, &mut self.model)
     }
 
     fn restarted(&self) -> Vec<&str> {
@@ -251,6 +254,41 @@ fn a_return_to_a_version_without_protected_groups_needs_their_release() {
 }
 
 #[test]
+fn a_package_is_checked_before_the_first_step_and_may_have_a_revision() {
+    let mut site = Site::running();
+    site.model.package = Some("1.2.0-2".into());
+    site.architecture = "arm64";
+    site.assert_refused("", "for arm64, but 10.9.0.1 has amd64");
+    site.architecture = "amd64";
+    site.model.host(N2).facts.insert(Fact::HoldsPackage);
+    site.assert_refused("", "10.9.0.3 sudo apt-mark unhold");
+    site.model.host(N2).facts.remove(&Fact::HoldsPackage);
+    site.apply("").unwrap();
+    site.assert_done();
+}
+
+#[test]
+fn a_changed_password_is_named_and_does_not_block_a_renewal() {
+    let mut site = Site::running();
+    site.model.has_other_password = true;
+    site.assert_refused("", "If the password has changed");
+    site.assert_fails("--renew-certificate", "If the password has changed");
+    assert_eq!(site.model.changes.len(), 3);
+}
+
+#[test]
+fn a_removed_machine_returns_under_a_new_id_without_its_data() {
+    let mut site = Site::running();
+    site.edit(LAST_NODE, SUCCESSOR);
+    site.apply("--remove 10.9.0.3").unwrap();
+    site.edit(SUCCESSOR, "n4: {host: 10.9.0.3}");
+    site.assert_refused("--remove 10.9.0.4", "the data of the removed member n2");
+    site.model.host(N2).facts.clear();
+    site.apply("--remove 10.9.0.4").unwrap();
+    site.assert_done();
+}
+
+#[test]
 fn the_old_version_is_restarted_but_never_reloaded() {
     let mut site = Site::running();
     site.model.package = Some(OLD_VERSION.into());
@@ -341,6 +379,7 @@ fn a_second_group_follows_the_name_servers_of_the_first() {
 fn an_invalid_description_changes_nothing() {
     for (keys, remedy) in [
         ("fileReservedTime: soon", "not an integer"),
+        ("fileReservedTime: soon", "cluster.yaml, node n0: "),
         ("fileReservedTim: 1", "See fileReservedTime"),
         ("a: 1, a: 2", "duplicate"),
         ("initAuthenticationUser: x", SECRET_KEYS),

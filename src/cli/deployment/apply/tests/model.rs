@@ -11,6 +11,7 @@ use quorumlog_broker::handlers::status::health::{
 use quorumlog_broker::tls::Validity;
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
+use quorumlog_protocol::codes::response;
 use quorumlog_raft::{NodeName, Role};
 use serde_json::json;
 
@@ -22,6 +23,7 @@ use crate::deployment::description::{FILE, host_of};
 use crate::deployment::files::{
     ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles, SERVER_CERTIFICATE,
 };
+use crate::deployment::package::program_version;
 use crate::deployment::revision::Revision;
 
 /// A node with this text in its file exits at its start.
@@ -59,6 +61,8 @@ pub struct Model {
     /// The disk usage of each host, in percent.
     pub disk_usage: BTreeMap<String, u8>,
     pub locked_by_other: Option<String>,
+    /// Whether the admin's password differs from that of the folder.
+    pub has_other_password: bool,
     pub overrides: Values,
     pub protection: ProtectionReport,
     /// The version of the description's package.
@@ -218,6 +222,15 @@ impl Model {
         let found = configs.find(|config| {
             config.address() == address || config.group_address.as_deref() == Some(address)
         });
+        if found.is_some() && self.has_other_password {
+            return Err(RequestError {
+                servers: address.into(),
+                source: ClientError::Code {
+                    code: response::NO_PERMISSION,
+                    remark: "denied".into(),
+                },
+            });
+        }
         found
             .filter(|_| !self.is_killed())
             .ok_or_else(|| no_response(address))
@@ -271,7 +284,7 @@ impl Model {
                     Role::Follower
                 },
                 ready: true,
-                version: process.version.clone().unwrap_or_default(),
+                version: program_version(process.version.as_deref().unwrap_or_default()),
                 has_write_stream: true,
                 disk_full: self.is_full(&group.voters[name]),
                 refuses: self
@@ -330,6 +343,7 @@ impl Machines for Model {
         }
         Ok(Host {
             clock: Some(self.clock()),
+            architecture: "amd64".into(),
             ..self.host(name).clone()
         })
     }
