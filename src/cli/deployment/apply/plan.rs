@@ -23,9 +23,10 @@ use std::collections::BTreeMap;
 use quorumlog_broker::handlers::status::health::NodeReport;
 
 use super::certificate;
+use super::decisions::Decisions;
 use super::error::ApplyError;
 use super::machines::{Fact, FileOrigin, Host, Script};
-use super::rules::{self, Decisions, differences, joins};
+use super::rules::{self, differences, joins};
 use super::step::{Action, Loaded, Step};
 use super::survey::{RETIRED_IDS, Rendered, Survey, Target};
 use crate::deployment::description;

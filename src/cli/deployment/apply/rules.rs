@@ -6,6 +6,7 @@ use quorumlog_broker::handlers::status::health::State;
 use quorumlog_config::live::Values;
 use quorumlog_config::{BrokerRole, node_id, without_secrets};
 
+use super::decisions::Decisions;
 use super::error::ApplyError;
 use super::machines::{Fact, Host};
 use super::retention;
@@ -49,45 +50,6 @@ const FIXED_KEYS: [(&str, &str); 21] = [
     ("clusterSecretMode", SECRET),
 ];
 const ELECTION_MAX: &str = "raftElectionTimeoutMax";
-
-/// The operator's decisions.
-#[derive(clap::Args, Debug, Default)]
-pub(super) struct Decisions {
-    /// Issue and install a new certificate; no node restarts
-    #[arg(long)]
-    pub renew_certificate: bool,
-    /// Leave this host out, and change the others; the option may be repeated
-    #[arg(long, value_name = "HOST")]
-    pub skip: Vec<String>,
-    /// Confirm that the member on this host leaves its group; the option may be repeated
-    #[arg(long, value_name = "HOST")]
-    pub remove: Vec<String>,
-    /// Confirm that the voter on this host has lost its data; the option may be repeated
-    #[arg(long, value_name = "HOST")]
-    pub replace: Vec<String>,
-    /// Restart all nodes, one at a time
-    #[arg(long, conflicts_with_all = ["no_start", "render_only", "convert"])]
-    pub restart: bool,
-    /// Reboot all machines, one at a time
-    #[arg(long, conflicts_with_all = ["restart", "no_start", "render_only", "convert"])]
-    pub reboot: bool,
-    /// Restart without maintenance if a group is not healthy, or has no failover. A node that a
-    /// writable group of three or more voters needs keeps running
-    #[arg(long, conflicts_with = "no_start")]
-    pub force_restart: bool,
-    /// Confirm keys by which a group deletes messages earlier, even unread messages
-    #[arg(long)]
-    pub allow_deletion: bool,
-    /// Discard the edits that were made on the hosts
-    #[arg(long)]
-    pub overwrite: bool,
-    /// Only install the files of a stopped group, for example before an import or a restore
-    #[arg(long)]
-    pub no_start: bool,
-    /// Start a group although no host has its earlier data
-    #[arg(long, conflicts_with = "no_start")]
-    pub empty: bool,
-}
 
 /// Returns a line for each key that differs between two files. No line has a secret.
 pub(super) fn differences(old: &str, new: &str) -> Vec<String> {

@@ -92,8 +92,10 @@ impl Site {
     }
 
     fn apply(&mut self, options: &str) -> Result<(), CliError> {
-        let args =
-            CommandLine::parse_from(format!("apply prod --yes {options}").split_whitespace()).args;
+        let line = format!("apply prod --yes {options}");
+        let args = CommandLine::parse_from(line.split_whitespace())
+            .args
+            .options;
         self.model.is_careless = args.waits.ignore_clients;
         self.model.changes.clear();
         self.model.output.clear();
