@@ -80,6 +80,8 @@ enum Command {
     Init(deployment::init::InitArgs),
     /// Make the machines match the description of a cluster, one safe step at a time
     Apply(deployment::apply::ApplyArgs),
+    /// Replace the data on the described machines by a scheduled backup; loses later messages
+    Restore(deployment::apply::RestoreArgs),
     /// Run a broker with a RocketMQ configuration file
     Serve(serve::ServeArgs),
     /// Run a standalone name server (optional: each broker has a built-in name server)
@@ -235,6 +237,7 @@ impl Cli {
                 | Command::Secure(_)
                 | Command::Init(_)
                 | Command::Apply(_)
+                | Command::Restore(_)
         );
         if !needs_no_identity {
             client::Identity::load(self.client_config)?;
@@ -243,6 +246,7 @@ impl Cli {
         }
         match self.command {
             Command::Apply(args) => deployment::apply::run(&args, self.client_config),
+            Command::Restore(args) => deployment::apply::run_restore(&args, self.client_config),
             Command::Init(args) => deployment::init::run(&args).map(|()| ExitCode::SUCCESS),
             Command::Serve(args) => serve::run(&args),
             Command::Namesrv(args) => namesrv::run(&args),

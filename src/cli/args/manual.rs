@@ -26,7 +26,10 @@ const TASKS: &[(&str, &str)] = &[
         "Maintain nodes",
         "leader maintenance upgrade promote voter replica broker-group",
     ),
-    ("Back up and migrate", "backup recover fence import migrate"),
+    (
+        "Back up and migrate",
+        "backup restore recover fence import migrate",
+    ),
     ("Secure", "secure secret user acl"),
     ("Measure", "bench drill"),
     ("Set up the shell", "man completions"),

@@ -43,7 +43,7 @@ const GLOSSARY: &[(&str, &str, &str)] = &[
 
 /// Servers, and commands whose result is a file. All other commands report.
 const WITHOUT_REPORT: &str =
-    "serve, namesrv, cluster, init, apply, secure, secret, bundle, man, completions";
+    "serve, namesrv, cluster, init, apply, restore, secure, secret, bundle, man, completions";
 
 /// Commands that only read or add, or whose change another command reverses. `drill --on` has its
 /// own confirmation flag. All other commands are destructive.

@@ -1,6 +1,6 @@
 //! The flags by which the operator widens or narrows a run.
 
-#[derive(clap::Args, Debug, Default)]
+#[derive(clap::Args, Clone, Debug, Default)]
 pub(super) struct Decisions {
     /// Issue and install a new certificate; no node restarts
     #[arg(long)]
@@ -36,4 +36,13 @@ pub(super) struct Decisions {
     /// Start a group although no host has its earlier data
     #[arg(long, conflicts_with = "no_start")]
     pub empty: bool,
+    /// The names of the groups to which the run is limited, if it is.
+    #[arg(skip)]
+    pub groups: Vec<String>,
+}
+
+impl Decisions {
+    pub fn covers(&self, group: &str) -> bool {
+        self.groups.is_empty() || self.groups.iter().any(|name| name == group)
+    }
 }

@@ -12,6 +12,8 @@ pub(super) enum ApplyError {
     Folder(#[from] FolderError),
     #[error(transparent)]
     Host(#[from] HostError),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
     #[error("{0}. Correct the cause, and repeat the command")]
     Request(#[from] RequestError),
     #[error(
@@ -159,7 +161,8 @@ pub(super) enum ApplyError {
     NoLeader { group: String, cause: String },
     #[error(
         "no host of {0} has its data, so the group would start empty under its old name. Mount the \
-         disks, restore a backup, or import RocketMQ's store. To start without data, pass --empty"
+         disks, restore a backup with `quorumlog restore`, or import RocketMQ's store. To start \
+         without data, pass --empty"
     )]
     WouldStartEmpty(String),
     #[error("{0} is a master without its data. Follow docs/guides/runbooks.md#on-a-master")]
@@ -202,4 +205,43 @@ pub(super) enum ApplyError {
          on the hosts. Then repeat the command"
     )]
     Unhealthy { group: String, cause: String },
+}
+
+/// The errors that only a restore has.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RestoreError {
+    #[error("cluster.yaml has no group with that name. Correct --broker-name")]
+    UnknownGroup,
+    #[error(
+        "{0} needs a `backup` in cluster.yaml whose node is not skipped, and is no slave. That \
+         node's host must reach the backups. To leave the group out, name another with --broker-name"
+    )]
+    NoNode(String),
+    #[error(
+        "{0} has no such backup. Check --backup, and the `backup` of the group in cluster.yaml"
+    )]
+    NoBackup(String),
+    #[error(
+        "{group} has data on {hosts}. The restore would replace it by the backup of {backup}, and \
+         rename the directories. Confirm that with --discard. To keep the later messages, run \
+         `quorumlog apply` instead, or see \
+         docs/guides/runbooks.md#recover-from-the-last-surviving-node"
+    )]
+    HasData {
+        group: String,
+        hosts: String,
+        backup: String,
+    },
+    #[error(
+        "{0} has too little free space for the backup of {1}. Enlarge the disk, or move the \
+         directories /var/lib/quorumlog/store* to another disk while the node is stopped"
+    )]
+    NoSpace(String, String),
+    #[error("{0} is restoring a backup. Repeat `quorumlog restore`, which then starts the group")]
+    Running(String),
+    #[error(
+        "the restore on {host} has failed:\n{log}\nAll nodes stay stopped. Correct the cause, and \
+         repeat the command. The earlier data is in /var/lib/quorumlog/store.before-restore-*"
+    )]
+    Failed { host: String, log: String },
 }

@@ -7,8 +7,8 @@ use quorumlog_broker::handlers::placement::rules::{copies_without, may_stop};
 use quorumlog_broker::handlers::status::health::{GroupReport, State};
 use quorumlog_protocol::codes::response;
 
-use super::error::ApplyError;
-use super::machines::{Change, HostError, Machines, Script};
+use super::error::{ApplyError, RestoreError};
+use super::machines::{Change, Fact, HostError, Machines, Script};
 use super::outage::may_interrupt;
 use super::step::{Action, Step};
 use super::survey::{Survey, Target, addresses, leader};
@@ -24,7 +24,7 @@ const SPARE_FOR: Duration = Duration::from_secs(5);
 /// The shortest time limit of a reboot. The firmware of a server can take minutes.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(900);
 
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Copy, Debug)]
 pub(super) struct Waits {
     /// Time limit of each wait. It starts again whenever a node reduces its lag
     #[arg(long, value_name = "DURATION", default_value = "2m")]
@@ -106,7 +106,11 @@ impl Executor<'_> {
     fn take(&mut self, action: &Action) -> Result<(), ApplyError> {
         let node = self.node;
         let obstacle = match action {
-            Action::Run(step, files) => return Ok(self.machines.run(&node.host, *step, files)?),
+            Action::Run(step, files) => {
+                self.machines.run(&node.host, *step, files)?;
+                None
+            }
+            Action::AwaitRestore => return self.await_restore(),
             Action::Drain => {
                 self.machines
                     .show("  after an interruption, the node stays there until you repeat the run");
@@ -299,7 +303,7 @@ impl Executor<'_> {
         let before = self.machines.observe(host)?.boot_id;
         match self.machines.run(host, Script::Reboot, &HostFiles::new()) {
             // The reboot can end the connection before the step has returned.
-            Ok(()) | Err(HostError::Unreachable { .. }) => {}
+            Ok(_) | Err(HostError::Unreachable { .. }) => {}
             Err(error) => return Err(error.into()),
         }
         let begun = self.machines.elapsed();
@@ -320,6 +324,28 @@ impl Executor<'_> {
                 shown = now;
                 self.machines.show(&format!("  waiting: {cause}"));
             }
+        }
+    }
+
+    fn await_restore(&mut self) -> Result<(), ApplyError> {
+        let name = &self.node.host;
+        let mut shown = self.machines.elapsed();
+        loop {
+            let host = self.machines.observe(name)?;
+            if !host.has(Fact::Restores) {
+                let failure = RestoreError::Failed {
+                    host: name.clone(),
+                    log: host.restore_log.trim().to_string(),
+                };
+                return host.has(Fact::Restored).then_some(()).ok_or(failure.into());
+            }
+            let now = self.machines.elapsed();
+            if now >= shown + SHOW_INTERVAL {
+                shown = now;
+                let line = host.restore_log.lines().last().unwrap_or("starting");
+                self.machines.show(&format!("  waiting: {line}"));
+            }
+            self.machines.sleep(POLL_INTERVAL);
         }
     }
 
@@ -404,5 +430,7 @@ fn lag_of(report: &GroupReport) -> Option<u64> {
         .filter(|own| !own.ready || own.needs_resync)
         .map(|own| own.applied_position)
         .min()?;
-    Some(leader(report)?.applied_position.saturating_sub(slowest))
+    // After a restore, no leader has a majority until a second node has the log.
+    let furthest = report.reports().map(|own| own.applied_position).max()?;
+    Some(furthest - slowest)
 }

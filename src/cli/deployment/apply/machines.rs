@@ -12,7 +12,8 @@ use crate::deployment::files::{BROKER_CONF, HostFiles};
 use crate::deployment::revision::Revision;
 
 /// A step of the script `install`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Script {
     Check,
     Record,
@@ -29,6 +30,10 @@ pub(super) enum Script {
     Unmark,
     Seal,
     Verify,
+    Backups,
+    Stop,
+    SetAside,
+    Restore,
 }
 
 /// An idempotent request to a group.
@@ -59,6 +64,10 @@ pub(super) enum Fact {
     HoldsAddress,
     /// The package is on hold, so apt would refuse another version.
     HoldsPackage,
+    /// The unit of a restore is running.
+    Restores,
+    /// A restore has succeeded, and the node has not started since.
+    Restored,
     /// This program runs on the machine.
     IsLocal,
     /// Only the planner sets this fact, for a restart or a reboot that the operator has requested.
@@ -88,6 +97,12 @@ pub(super) struct Host {
     pub revision: Option<Revision>,
     /// The version of the installed Debian package.
     pub package: Option<String>,
+    /// The start of the backup for which a restore has cleared the host, until the node starts.
+    pub restore: Option<u64>,
+    /// The last lines of the output of that restore.
+    pub restore_log: String,
+    /// The available space for the data directory.
+    pub free_bytes: u64,
     /// The machine's Debian architecture.
     pub architecture: String,
     /// The machine's time at the observation.
@@ -144,8 +159,8 @@ pub(super) trait Machines {
     /// Returns whether the lock of an observed host is still held.
     fn is_locked(&mut self, host: &str) -> bool;
 
-    /// Runs a step in a folder with `files`, under the host's lock.
-    fn run(&mut self, host: &str, step: Script, files: &HostFiles) -> Result<(), HostError>;
+    /// Runs a step in a folder with `files`, under the host's lock. Returns its output.
+    fn run(&mut self, host: &str, step: Script, files: &HostFiles) -> Result<String, HostError>;
 
     /// Returns the report of a group, as its node at `address` sees it.
     fn report(&mut self, address: &str) -> Result<GroupReport, RequestError>;

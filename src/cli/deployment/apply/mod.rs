@@ -10,6 +10,7 @@ mod execute;
 mod machines;
 mod outage;
 mod plan;
+mod restore;
 mod retention;
 mod rules;
 mod run;
@@ -26,6 +27,7 @@ use std::time::{Duration, SystemTime};
 use quorumlog_broker::client::Connector;
 use quorumlog_config::ClientConfig;
 
+pub(crate) use self::restore::RestoreArgs;
 use self::run::{Options, apply};
 use self::ssh::Ssh;
 use super::checks::checked_groups;
@@ -74,6 +76,15 @@ pub(crate) fn run(args: &ApplyArgs, client_config: Option<PathBuf>) -> CliResult
     }
     let mut machines = connect(&mut folder, client_config)?;
     apply(&args.options, &folder, &mut machines).map(|()| ExitCode::SUCCESS)
+}
+
+pub(crate) fn run_restore(args: &RestoreArgs, client_config: Option<PathBuf>) -> CliResult {
+    let mut folder = Folder::open(&args.dir).map_err(CliError::of)?;
+    let mut machines = connect(&mut folder, client_config)?;
+    folder
+        .update_certificate(args.renew_certificate, SystemTime::now())
+        .map_err(CliError::of)?;
+    restore::restore(args, &folder, &mut machines).map(|()| ExitCode::SUCCESS)
 }
 
 /// Reads the package, and returns the real machines with the admin's login.

@@ -7,7 +7,7 @@ use quorumlog_config::live::Values;
 use quorumlog_config::{BrokerRole, node_id, without_secrets};
 
 use super::decisions::Decisions;
-use super::error::ApplyError;
+use super::error::{ApplyError, RestoreError};
 use super::machines::{Fact, Host};
 use super::retention;
 use super::survey::{Survey, Target};
@@ -302,6 +302,10 @@ fn check_start(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError>
     if is_offline(survey, decisions) {
         return Ok(());
     }
+    let mut hosts = observed.hosts.iter();
+    if let Some((name, _)) = hosts.find(|(_, host)| host.has(Fact::Restores)) {
+        return Err(RestoreError::Running(name.clone()).into());
+    }
     if has_formed(survey) {
         for node in &wanted.group.nodes {
             let host = &observed.hosts[&node.host];
@@ -319,7 +323,8 @@ fn check_start(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError>
     }
     // The admin's password leaves the hosts when the group has worked for the first time.
     let has_worked = |host: &Host| {
-        host.has(Fact::Enabled) && !(host.has(Fact::HasStore) && host.has(Fact::HasAdminFile))
+        let is_forming = host.has(Fact::HasStore) && host.has(Fact::HasAdminFile);
+        (host.has(Fact::Enabled) && !is_forming) || host.restore.is_some()
     };
     let had_data =
         described.needs_import || observed.has_worked || observed.hosts.values().any(has_worked);

@@ -70,13 +70,13 @@ fn prepare(
     folder: &Folder,
     machines: &mut dyn Machines,
 ) -> Result<(Vec<Survey>, Plan), ApplyError> {
-    let surveys = survey(folder, &options.decisions.skip, machines)?;
+    let surveys = survey(folder, &options.decisions, machines)?;
     let plan = plan::plan(folder, &surveys, &options.decisions)?;
     execute(&plan.checks, &surveys, &options.waits, machines)?;
     Ok((surveys, plan))
 }
 
-fn store_files(
+pub(super) fn store_files(
     folder: &Folder,
     plan: &Plan,
     machines: &mut dyn Machines,
@@ -149,7 +149,7 @@ fn needs_confirmation(step: &Step, surveys: &[Survey]) -> bool {
     }
 }
 
-fn describe(plan: &Plan, surveys: &[Survey]) -> String {
+pub(super) fn describe(plan: &Plan, surveys: &[Survey]) -> String {
     let mut lines = Vec::new();
     let changes = plan
         .steps

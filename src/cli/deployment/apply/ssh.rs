@@ -146,6 +146,9 @@ fn parse(output: &str) -> Option<Host> {
             ["description", text] => host.revision = Revision::of_text(&decode(text)?),
             ["boot", id] => host.boot_id = id.to_string(),
             ["architecture", name] => host.architecture = name.to_string(),
+            ["free", bytes] => host.free_bytes = bytes.parse().ok()?,
+            ["restore", begun] => host.restore = begun.parse().ok(),
+            ["restore-log", text] => host.restore_log = decode(text)?,
             ["installed", version] => host.package = Some(version.to_string()),
             ["last-installed", text] => host.last_installed = decode(text),
             ["started-with", text] => host.started_with = decode(text)?,
@@ -276,13 +279,13 @@ impl Machines for Ssh {
             .is_some_and(|shell| shell.run("true").is_ok())
     }
 
-    fn run(&mut self, host: &str, step: Script, files: &HostFiles) -> Result<(), HostError> {
+    fn run(&mut self, host: &str, step: Script, files: &HostFiles) -> Result<String, HostError> {
         if step == Script::Package {
             self.upload_package(host)?;
         }
-        self.shell(host)
-            .install(&format!("{step:?}").to_lowercase(), files)
-            .map(drop)
+        let name = json!(step);
+        let name = name.as_str().expect("a step has no fields");
+        self.shell(host).install(name, files)
     }
 
     fn report(&mut self, address: &str) -> Result<GroupReport, RequestError> {

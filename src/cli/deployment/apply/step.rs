@@ -61,6 +61,8 @@ pub(super) enum Action {
     Reboot,
     /// Waits until the node responds. Its group may still be unavailable.
     AwaitResponse,
+    /// Waits until the host has restored its backup, without a time limit.
+    AwaitRestore,
     AwaitLoaded(Loaded),
     AwaitSync,
     /// Waits until the node is in sync, and responds to this machine.
@@ -84,6 +86,15 @@ pub(super) struct Step {
 }
 
 impl Step {
+    pub fn new(group: usize, node: Target, action: Action) -> Step {
+        Step {
+            group,
+            node,
+            action,
+            details: Vec::new(),
+        }
+    }
+
     /// Describes the step for the operator. Returns `None` if it only checks or waits.
     pub fn title(&self) -> Option<String> {
         let verb = match self.action {
@@ -96,6 +107,10 @@ impl Step {
             Action::Run(Script::Serve, _) => "enable and start services",
             Action::Run(Script::Retire, _) => "disable the services, and keep the data",
             Action::Run(Script::Seal, _) => "delete the admin's password",
+            Action::Run(Script::Stop, _) => "stop and disable the node",
+            Action::Run(Script::SetAside, _) => "rename any data to store.before-restore-TIME",
+            Action::Run(Script::Restore, _) => "restore the backup",
+            Action::AwaitRestore => "wait for the restore",
             Action::Reboot => "reboot the machine",
             Action::Drain => "begin maintenance",
             Action::EndMaintenance => "end maintenance",

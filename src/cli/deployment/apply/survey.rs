@@ -7,6 +7,7 @@ use quorumlog_config::live::Values;
 use quorumlog_config::{RetentionConfig, node_id};
 use quorumlog_protocol::codes::response;
 
+use super::decisions::Decisions;
 use super::error::ApplyError;
 use super::machines::{Fact, FileOrigin, Host, HostError, Machines};
 use super::retention;
@@ -205,17 +206,19 @@ pub(super) fn addresses(group: &Group) -> Vec<String> {
         .collect()
 }
 
-/// Locks and observes the hosts of all groups, except the hosts in `skip`.
+/// Locks and observes the hosts of the run.
 pub(super) fn survey(
     folder: &Folder,
-    skip: &[String],
+    decisions: &Decisions,
     machines: &mut dyn Machines,
 ) -> Result<Vec<Survey>, ApplyError> {
-    let wanted = render(folder, skip)?;
+    let wanted = render(folder, decisions)?;
     let mut interim = folder.clone();
     let mut observations = Vec::new();
-    for (rendered, described) in wanted.iter().zip(&mut interim.description.groups) {
-        let observed = observe(folder, rendered, skip, machines)?;
+    let described = interim.description.groups.iter_mut();
+    let described = described.filter(|group| decisions.covers(&group.name));
+    for (rendered, described) in wanted.iter().zip(described) {
+        let observed = observe(folder, rendered, &decisions.skip, machines)?;
         let base = described.nodes.values().find_map(|node| node.base.clone());
         for old in &observed.leaving {
             if let Some(node) = observed.describe_running(old) {
@@ -232,7 +235,7 @@ pub(super) fn survey(
     }
     let parts = wanted
         .into_iter()
-        .zip(render(&interim, skip)?)
+        .zip(render(&interim, decisions)?)
         .zip(observations);
     Ok(parts
         .map(|((wanted, interim), observed)| Survey {
@@ -243,9 +246,11 @@ pub(super) fn survey(
         .collect())
 }
 
-fn render(folder: &Folder, skip: &[String]) -> Result<Vec<Rendered>, ApplyError> {
+fn render(folder: &Folder, decisions: &Decisions) -> Result<Vec<Rendered>, ApplyError> {
+    let skip = &decisions.skip;
     let mut groups = Vec::new();
-    for mut group in checked_groups(folder)? {
+    let is_covered = |group: &Group| decisions.covers(&group.description.name);
+    for mut group in checked_groups(folder)?.into_iter().filter(is_covered) {
         let nodes = group.nodes.iter();
         let files = nodes.map(|node| (node.host.clone(), host_files(folder, &group, node)));
         let files = files.collect();

@@ -3,6 +3,7 @@
 mod certificates;
 mod model;
 mod outages;
+mod restores;
 mod teams;
 
 use std::time::Duration;
@@ -96,7 +97,7 @@ impl Site {
         let args = CommandLine::parse_from(line.split_whitespace())
             .args
             .options;
-        self.model.is_careless = args.waits.ignore_clients;
+        self.model.is_careless = args.waits.ignore_clients || args.decisions.force_restart;
         self.model.changes.clear();
         self.model.output.clear();
         let mut folder = Folder::open(&self.workspace.path("")).map_err(CliError::of)?;

@@ -63,6 +63,11 @@ pub struct Model {
     pub locked_by_other: Option<String>,
     /// Whether the admin's password differs from that of the folder.
     pub has_other_password: bool,
+    /// The output of the step `backups`.
+    pub backups: String,
+    /// The backup of each restore so far.
+    pub restored: Vec<String>,
+    pub fails_to_restore: bool,
     pub overrides: Values,
     pub protection: ProtectionReport,
     /// The version of the description's package.
@@ -127,6 +132,8 @@ impl Model {
         if host.file(BROKER_CONF).contains(FATAL) {
             return;
         }
+        host.restore = None;
+        host.facts.remove(&Fact::Restored);
         host.started_with = host.file(BROKER_CONF).into();
         host.facts
             .extend([Fact::Runs, Fact::Enabled, Fact::HasStore, Fact::HasData]);
@@ -148,6 +155,16 @@ impl Model {
                 version,
             },
         );
+    }
+
+    fn restore(&mut self, name: &str, begun: &str) {
+        assert!(!self.hosts.values().any(|host| host.has(Fact::HasStore)));
+        self.groups.clear();
+        self.restored.push(begun.into());
+        if !self.fails_to_restore {
+            let facts = [Fact::HasStore, Fact::HasData, Fact::Restored];
+            self.host(name).facts.extend(facts);
+        }
     }
 
     fn reload(&mut self, name: &str) {
@@ -344,6 +361,7 @@ impl Machines for Model {
         Ok(Host {
             clock: Some(self.clock()),
             architecture: "amd64".into(),
+            free_bytes: 1 << 30,
             ..self.host(name).clone()
         })
     }
@@ -352,7 +370,7 @@ impl Machines for Model {
         !self.dead.contains(host) && !self.is_killed()
     }
 
-    fn run(&mut self, name: &str, step: Script, files: &HostFiles) -> Result<(), HostError> {
+    fn run(&mut self, name: &str, step: Script, files: &HostFiles) -> Result<String, HostError> {
         self.observe(name)?;
         if [Script::Restart, Script::Reboot, Script::Retire].contains(&step) {
             self.assert_may_stop(name);
@@ -360,7 +378,20 @@ impl Machines for Model {
         let package = self.package.clone();
         let host = self.host(name);
         match step {
-            Script::Check | Script::Verify => return Ok(()),
+            Script::Check | Script::Verify => return Ok(String::new()),
+            Script::Backups => return Ok(self.backups.clone()),
+            Script::Stop => {
+                let ended = [Fact::Enabled, Fact::RunsTimer, Fact::Restores];
+                host.facts.retain(|fact| !ended.contains(fact));
+                self.stop(name);
+            }
+            Script::SetAside => {
+                let ended = [Fact::HasStore, Fact::HasData, Fact::Restored];
+                host.facts.retain(|fact| !ended.contains(fact));
+                host.restore = files["begun"].parse().ok();
+                assert!(self.processes.is_empty(), "an old node is running");
+            }
+            Script::Restore => self.restore(name, &files["begun"]),
             Script::Record => host.revision = Revision::of_text(&files[FILE]),
             Script::Certificate => {
                 let text = files[SERVER_CERTIFICATE].clone();
@@ -389,7 +420,7 @@ impl Machines for Model {
             Script::Seal => drop(host.facts.remove(&Fact::HasAdminFile)),
         }
         self.changes.push(format!("{step:?} {name}"));
-        Ok(())
+        Ok(String::new())
     }
 
     fn report(&mut self, address: &str) -> Result<GroupReport, RequestError> {

@@ -72,7 +72,11 @@ fn a_group_without_a_leader_restarts_only_if_its_state_is_known() {
 #[test]
 fn all_nodes_restart_or_reboot_on_request() {
     let mut site = Site::running();
-    site.apply("--restart").unwrap();
+    site.apply("--restart --force-restart").unwrap();
+    assert_eq!(
+        site.model.output.matches("] n0 at 10.9.0.1: begin").count(),
+        1
+    );
     assert_eq!(site.restarted(), [N0, N2, N1]);
     site.model.stop(N2);
     site.set(KEY);
