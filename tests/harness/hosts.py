@@ -46,6 +46,8 @@ StrictHostKeyChecking no
 UserKnownHostsFile /dev/null
 LogLevel ERROR
 """
+# The exit status by which systemd-nspawn requests the next boot.
+REBOOTED = 133
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin"
 
 
@@ -71,6 +73,7 @@ class Host(Machine):
         )
         shell(INSTALL, cwd=disk, env=os.environ | variables)
         self.root = f"{disk}/root"
+        self.site.equip(self)
         self.power_on()
         if self.site.package:
             self.install(self.site.package)
@@ -87,6 +90,11 @@ class Host(Machine):
         variables = dict(CGROUP=tempfile.mkdtemp(dir=CGROUPS), SYSTEMD_NSPAWN_LOCK=0)
         self.container = Server(command, self.folder / "boot.log", variables).start()
         patiently(lambda: self.run("systemctl is-active multi-user.target"))
+
+    def complete_reboot(self):
+        """Boots the machine if it has shut down for a reboot."""
+        if self.container.process.poll() == REBOOTED:
+            self.power_on()
 
     def power_off(self):
         """Ends all processes, without a last packet."""
@@ -140,6 +148,9 @@ class Rack:
                       grep -q 'populated 1' $old/cgroup.events || find $old -type d -delete
                   done || true""")
         network.replace_file("/etc/ssh/ssh_config", SSH_CONFIG.format(key=self.key))
+
+    def equip(self, host):
+        """Mounts the further disks of a subclass below the root of a new machine."""
 
 
 class Site(Rack):

@@ -12,7 +12,7 @@ from .processes import run, shell
 
 PACKAGES = (
     "systemd,systemd-sysv,dbus,openssh-server,sudo,procps,"
-    "keepalived,curl,iproute2,iputils-arping,nftables"
+    "keepalived,curl,iproute2,iputils-arping,nftables,restic"
 )
 # The program under test needs the C library of this machine.
 RELEASE = platform.freedesktop_os_release().get("VERSION_CODENAME")
