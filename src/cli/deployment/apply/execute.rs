@@ -394,8 +394,8 @@ impl Executor<'_> {
                 .any(|reason| reason.code == "several_holders")
             {
                 for Node { host, .. } in &wanted.group.nodes {
-                    let files = &wanted.files[host];
-                    executor.machines.run(host, Script::Verify, files)?;
+                    let files = wanted.files_to_verify(host);
+                    executor.machines.run(host, Script::Verify, &files)?;
                 }
             }
             let mut nodes = wanted.group.nodes.iter().map(Target::of);
@@ -408,12 +408,6 @@ impl Executor<'_> {
             let failure = group_address
                 .iter()
                 .find_map(|address| executor.machines.report(address).err());
-            if failure.is_none() {
-                executor.machines.show(&match health.state {
-                    State::Healthy => format!("{name} is healthy"),
-                    _ => format!("{name} is {health}"),
-                });
-            }
             Ok(failure.map(|error| error.to_string()))
         })?;
         obstacle.map_or(Ok(()), |cause| {

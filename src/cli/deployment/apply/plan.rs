@@ -681,7 +681,7 @@ impl<'a> Planner<'a> {
     fn on_all(&mut self, step: Script) {
         let wanted = &self.survey.wanted;
         for node in &wanted.group.nodes {
-            self.push(node, Action::Run(step, self.files(wanted, node)));
+            self.push(node, Action::Run(step, wanted.files_to_verify(&node.host)));
         }
     }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use quorumlog_broker::handlers::status::backup;
+use quorumlog_broker::handlers::status::health::State;
 
 use super::decisions::Decisions;
 use super::error::ApplyError;
@@ -11,7 +12,7 @@ use super::machines::{Fact, Machines, Script};
 use super::plan::{self, Plan};
 use super::rules;
 use super::step::{Action, Step};
-use super::survey::{Survey, survey};
+use super::survey::{Survey, addresses, survey};
 use crate::args::Confirm;
 use crate::deployment::checks::checked_groups;
 use crate::deployment::error::FolderError;
@@ -118,6 +119,12 @@ fn conclude(
         let survey = &surveys[step.group];
         let name = &survey.wanted.group.description.name;
         folder.mark_formed(name)?;
+        let report = machines.best_report(&addresses(&survey.wanted.group));
+        machines.show(&match report.map(|report| report.health) {
+            Ok(health) if health.state == State::Healthy => format!("{name} is healthy"),
+            Ok(health) => format!("{name} is {health}"),
+            Err(error) => format!("{name} no longer responds: {error}"),
+        });
         if step.group > 0 && !rules::has_formed(survey) {
             let file = files::quoted(&format!("{}/groups.conf", folder.dir));
             machines.show(&format!(

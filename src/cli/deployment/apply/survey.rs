@@ -14,7 +14,7 @@ use super::retention;
 use crate::deployment::checks::checked_groups;
 use crate::deployment::description::{NodeDescription, host_of, peer_entries};
 use crate::deployment::draft::properties;
-use crate::deployment::files::{HostFiles, SERVER_CERTIFICATE, host_files};
+use crate::deployment::files::{ADMIN_FILE, HostFiles, SERVER_CERTIFICATE, host_files};
 use crate::deployment::folder::{self, FORMER_HOSTS, Folder};
 use crate::deployment::nodes::{Group, Node};
 
@@ -74,6 +74,17 @@ pub(super) struct Rendered {
     pub files: BTreeMap<String, HostFiles>,
     /// The described nodes on the hosts that the run leaves out.
     pub skipped: Vec<Target>,
+}
+
+impl Rendered {
+    /// Returns the files for the checks of a host, with the hosts that need not respond.
+    pub fn files_to_verify(&self, host: &str) -> HostFiles {
+        let mut files = self.files[host].clone();
+        let skipped = self.skipped.iter().map(|node| format!("{}\n", node.host));
+        files.insert("skipped".into(), skipped.collect());
+        files.remove(ADMIN_FILE);
+        files
+    }
 }
 
 /// The observed state of one group.
