@@ -33,6 +33,9 @@ const PATIENCE_MS: u64 = 20_000;
 const RESUME_MS: u64 = 10_000;
 /// The segments that may be deleted under a snapshot: one in flight, and one that frees nothing.
 const FUTILE_SEGMENTS_MAX: u64 = 3;
+/// The time from the first refusal to the removal of the snapshots. Until sends have stopped, they
+/// hide the returning space, and deletion would resume only after its pause of minutes.
+const REACTION_MS: u64 = 1_000;
 
 const SERVES: &str = "I-20 the group serves requests without faults";
 const PROCEEDS: &str = "I-70 retention proceeds";
@@ -47,6 +50,11 @@ struct World {
     sends: Rc<RefCell<Sends>>,
     /// The highest position up to which any node has deleted the log.
     trimmed: u64,
+    /// The number of nodes with a snapshot. They are the first nodes.
+    snapshots: usize,
+    /// The bytes that were deleted while a majority of the nodes ran with a snapshot. With fewer
+    /// nodes, a deletion frees space that the remaining majority needs.
+    futile_bytes: u64,
 }
 
 fn config(node: Machine, limit: Limit) -> Config {
@@ -73,6 +81,8 @@ pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
         limit: plan.limit,
         sends: Rc::default(),
         trimmed: 0,
+        snapshots: 0,
+        futile_bytes: 0,
     };
     for node in &world.voters.nodes {
         node.disk.set_size(DISK_BYTES);
@@ -92,7 +102,12 @@ impl Driver for World {
         voters.observe_leader(|| self.counts.add("leader_changes"));
         voters.advance(STEP_MS)?;
         let trimmed = voters.running().map(|node| node.store.trimmed());
-        self.trimmed = trimmed.fold(self.trimmed, u64::max);
+        let trimmed = trimmed.fold(self.trimmed, u64::max);
+        let pinned = voters.nodes[..self.snapshots].iter();
+        if pinned.filter_map(|node| node.running()).count() > NODES / 2 {
+            self.futile_bytes += trimmed - self.trimmed;
+        }
+        self.trimmed = trimmed;
         Ok(())
     }
 }
@@ -218,12 +233,13 @@ impl World {
 
     fn play_snapshots(&mut self, nodes: usize, crashes: usize) -> Verdict {
         self.counts.add("snapshots");
-        let before = self.trimmed;
+        (self.snapshots, self.futile_bytes) = (nodes, 0);
         for node in &self.voters.nodes[..nodes] {
             node.disk.set_snapshot(true);
         }
         self.fill_disks(crashes, "")?;
-        let deleted = self.trimmed - before;
+        self.wait(REACTION_MS)?;
+        let deleted = self.futile_bytes;
         let evidence = format!("{deleted} bytes were deleted under a snapshot");
         require(
             deleted <= FUTILE_SEGMENTS_MAX * SEGMENT_BYTES,
