@@ -54,6 +54,28 @@ async fn a_built_in_name_server_routes_another_group_and_then_has_no_fronts() {
 }
 
 #[apply(simulated)]
+async fn a_new_name_server_denies_no_topic_of_a_group_that_has_not_registered() {
+    let mut old = Setup::single()
+        .with("brokerName", "old")
+        .start(TOPIC, 4)
+        .await;
+    let mut new = Cluster::prepare(Setup::single()).await;
+    let server = new.name_server(0);
+    let both = format!("namesrvAddr={};{server}", old.name_server(0));
+    new.configure(0, &both);
+    new.spawn(0);
+    for _ in 0..30 {
+        sleep(Duration::from_secs(1)).await;
+        let error = route_at(server, TOPIC).await.unwrap_err().to_string();
+        assert!(!error.contains("No topic route"), "{error}");
+    }
+    old.kill(&[0]);
+    old.configure(0, &both);
+    old.restart_dead().await;
+    until_routed(server, &["old"]).await;
+}
+
+#[apply(simulated)]
 async fn a_built_in_name_server_rejects_another_group_with_its_own_broker_name() {
     let cluster = Setup::default().start(TOPIC, 4).await;
     let naming = cluster.connect_name_server(0).await;

@@ -58,6 +58,9 @@ pub(crate) const WAS_REPLICATED: &str = "wasReplicated";
 pub(super) const GRPC_ADDRESSES: &str = "grpcAddresses";
 /// Extension field with the reachable addresses among [`GRPC_ADDRESSES`].
 pub(super) const GRPC_REACHABLE: &str = "grpcReachable";
+/// Extension field of the cluster table with the broker name of a built-in name server's group. The
+/// reply has the field only if the request has it.
+pub(super) const LOCAL_GROUP: &str = "localGroup";
 /// Extension field of the cluster table that lists the lost broker groups, separated by commas.
 const LOST_BROKERS: &str = "lostBrokers";
 
@@ -182,6 +185,10 @@ fn cluster_table(server: &impl NameServer, request: &Request) -> Result<Reply, R
     let name = request.frame().header.ext.text(WAS_REPLICATED);
     if name.is_some_and(|name| server.registry().was_replicated(name)) {
         reply = reply.with(WAS_REPLICATED, "true");
+    }
+    let wants_group = request.frame().header.ext.text(LOCAL_GROUP).is_some();
+    if let Some(node) = local.filter(|_| wants_group) {
+        reply = reply.with(LOCAL_GROUP, &node.config.broker_name);
     }
     let wants_grpc = request.frame().header.ext.text(GRPC_ADDRESSES).is_some();
     if let Some(node) = local.filter(|_| wants_grpc) {
@@ -453,6 +460,7 @@ mod tests {
         assert_eq!(WAS_REPLICATED, "wasReplicated");
         assert_eq!(GRPC_ADDRESSES, "grpcAddresses");
         assert_eq!(GRPC_REACHABLE, "grpcReachable");
+        assert_eq!(LOCAL_GROUP, "localGroup");
         assert_eq!(LOST_BROKERS, "lostBrokers");
     }
 }

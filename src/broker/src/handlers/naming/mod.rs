@@ -27,8 +27,10 @@ mod rule;
 mod server;
 mod state;
 pub(super) mod system_topics;
+mod warm_up;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorumlog_raft::tasks::Tasks;
 
@@ -51,6 +53,9 @@ pub(super) const ENDPOINTS: &[&[Endpoint<Naming>]] = &[layout::ENDPOINTS];
 
 pub(super) fn start_tasks(node: Arc<Naming>, tasks: &Tasks) {
     tasks.spawn("keep system topics", system_topics::run(node.clone()));
+    if node.lacks_groups.load(Ordering::Relaxed) {
+        tasks.spawn("warm up the name server", warm_up::run(node.clone()));
+    }
     if node.config.namesrv_port != 0 {
         let expiry = async move { match expire_brokers(&*node).await {} };
         tasks.spawn("expire brokers", expiry);

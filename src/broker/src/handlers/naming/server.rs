@@ -3,6 +3,7 @@
 //! Nothing here depends on a transport.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -105,7 +106,7 @@ impl NameServer for Naming {
         // A node that registers nowhere is not part of a larger cluster.
         self.config.name_servers.is_empty()
             || self.config.is_remote()
-            || self.started.elapsed() >= WARM_UP
+            || (self.started.elapsed() >= WARM_UP && !self.lacks_groups.load(Ordering::Relaxed))
     }
 }
 

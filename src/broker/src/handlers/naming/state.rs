@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use quorumlog_api::{GroupLayout, GrpcAddresses};
@@ -20,13 +21,18 @@ pub(crate) struct Naming {
     /// The other broker groups of recently requested topics, each with the time of the lookup.
     pub(super) remote_layouts: Mutex<BTreeMap<String, (Instant, Vec<GroupLayout>)>>,
     pub(super) relayed: Mutex<RelayedTopics>,
+    /// Whether the built-in name server may still lack a broker group. See `warm_up`.
+    pub(super) lacks_groups: AtomicBool,
 }
 
 impl_feature!(Naming);
 
 impl Naming {
     pub fn new(context: Arc<Context>) -> Self {
+        let config = &context.config;
+        let is_in_cluster = !config.name_servers.is_empty() && !config.is_remote();
         Naming {
+            lacks_groups: AtomicBool::new(is_in_cluster && config.namesrv_port != 0),
             brokers: Mutex::default(),
             grpc_addresses: Mutex::default(),
             remote_layouts: Mutex::default(),
