@@ -58,6 +58,10 @@ reasons! {
          input/output error, stop it, unmount its file system and mount it again. Only if the \
          data of a majority is permanently lost, run `quorumlog recover` on a surviving node: it \
          loses the messages that this node lacks.";
+    majority_empty(nodes) = "{nodes} have lost their data, and are a majority";
+    recover_survivor() =
+        "Waiting does not help. If their volumes or disks still exist, attach them again. \
+         Otherwise see docs/guides/runbooks.md#recover-from-the-last-surviving-node.";
     no_full_log() = "no running data node has the log before the tail of the witness";
     await_data_node() = "The group waits for the other data node. Do not delete its data.";
     passing_tail(node, bytes) =

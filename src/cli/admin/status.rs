@@ -106,21 +106,28 @@ impl GroupStatus {
             Err(failure) => (status.state, status.summary) = failure,
         }
         status.indirect = complete(&mut nodes, &status.members);
-        // The log keeps the address of a removed machine.
-        if status.state == Some(State::Healthy) {
-            let is_member = |address: &String| {
-                status
-                    .members
-                    .iter()
-                    .any(|member| member.address.as_ref() == Some(address))
-            };
+        status.drop_former_addresses(&mut nodes);
+        GroupStatus { nodes, ..status }
+    }
+
+    /// The log keeps the address of a removed machine, and the earlier address of a moved node. If
+    /// all members have responded, no other address can belong to the group.
+    fn drop_former_addresses(&self, nodes: &mut Vec<NodeStatus>) {
+        let own = self.members.iter().map(|member| member.report.as_ref());
+        let Some(own) = own
+            .collect::<Option<Vec<_>>>()
+            .filter(|all| !all.is_empty())
+        else {
+            return;
+        };
+        // A slave runs before it is a member.
+        let has_fixed_members = own.iter().all(|report| !report.master_slave);
+        if has_fixed_members || self.state == Some(State::Healthy) {
             nodes.retain(|node| {
-                node.report.is_ok()
-                    || group.addresses.contains(&node.address)
-                    || is_member(&node.address)
+                own.iter().any(|report| report.address == node.address)
+                    || (node.report.is_ok() && !has_fixed_members)
             });
         }
-        GroupStatus { nodes, ..status }
     }
 
     /// Takes the report of the generation `latest`, and adds what only this machine sees.

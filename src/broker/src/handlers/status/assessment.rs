@@ -12,6 +12,8 @@ use crate::cluster::clock::SKEW_WARNING_MS;
 
 /// The longest time for which a response to the leader shows that a connected replica runs, in ms.
 const SLOW_RESPONSE_MS_MAX: u64 = 10_000;
+/// The time after its start in which an empty node receives its first entry, in ms.
+const FOLLOWS_WITHIN_MS: i64 = 10_000;
 
 /// The problem of one member, in the order of the summary.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -167,8 +169,30 @@ fn lacks_full_log(members: &[Member]) -> bool {
         && running.all(|report| report.needs_resync || report.end_position < tail_start)
 }
 
+/// Returns the voters that have lost their data, if no majority can exist without them. Such nodes
+/// follow no leader, except the first leader after a recovery.
+fn empty_majority(members: &[Member]) -> Option<Names> {
+    let voters = members.iter().filter(|member| member.votes);
+    let is_stuck = |own: &NodeReport| {
+        let has_waited = own.now_ms - own.started_ms > FOLLOWS_WITHIN_MS;
+        own.needs_resync && own.appended.is_none() && has_waited
+    };
+    let empty = voters
+        .clone()
+        .filter(|voter| voter.report.iter().any(is_stuck));
+    let names: Vec<_> = empty.map(|voter| voter.label.clone()).collect();
+    let has_survivor = reports(members).any(|own| own.appended.is_some() && !own.needs_resync);
+    (has_survivor && names.len() > voters.count() / 2).then_some(Names(names))
+}
+
 /// Derives the group's health from the members' reports.
 pub(crate) fn assess(members: &[Member]) -> Health {
+    if let Some(nodes) = empty_majority(members) {
+        let cause = reasons::writes_refused(reasons::majority_empty(&nodes));
+        let mut health = Health::new(State::Unavailable, cause);
+        health.advise(reasons::recover_survivor());
+        return health;
+    }
     let leader = leader(members);
     let Writes {
         mut health,

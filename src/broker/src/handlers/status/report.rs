@@ -403,9 +403,10 @@ pub(super) fn of_members(
                 .map(|report| report.broker_id)
                 .or(is_master.then_some(0))
                 .or(announced_id),
-            address: info
-                .map(|info| info.address)
-                .or_else(|| report.map(|report| report.address.clone())),
+            // Without a leader, a node cannot announce a new address.
+            address: report
+                .map(|report| report.address.clone())
+                .or(info.map(|info| info.address)),
             is_witness: report.map_or(view.witnesses.contains(&id), |own| own.witness.is_some()),
             votes,
             in_maintenance: newest.is_some_and(|newest| newest.maintenance.contains_key(&name(id))),

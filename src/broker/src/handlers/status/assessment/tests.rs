@@ -247,3 +247,23 @@ fn only_the_latest_common_digest_decides_whether_a_state_differs() {
         assert_eq!(assess(&members).state, state, "{digests:?}");
     }
 }
+
+#[test]
+fn a_majority_that_stays_empty_is_not_awaited() {
+    // Columns: the group, the time since the start of its nodes in ms, and whether waiting is futile.
+    for (letters, uptime_ms, expected) in [
+        ("frr", 11_000, true),
+        ("frr", 1_000, false),
+        ("fr-", 11_000, false),
+        ("rrr", 11_000, false),
+    ] {
+        let mut members = group(letters);
+        for own in members.iter_mut().flat_map(|member| &mut member.report) {
+            own.now_ms = uptime_ms;
+            own.appended = (!own.needs_resync).then_some(7);
+        }
+        let sentence = assess(&members).to_string();
+        let is_futile = sentence.contains("n1 and n2 have lost their data");
+        assert_eq!(is_futile, expected, "{letters}: {sentence}");
+    }
+}

@@ -14,6 +14,8 @@ export default {
   history_without_leader: "与本节点历史相同的节点中没有 Leader",
   majority_lost: "失去了多数派（{voters} 个节点中有 {reachable} 个可达，需要 {needed} 个）",
   await_majority: "多数派重新可达后，写入会自动恢复。如果某个节点的运行日志中有输入/输出错误，请停止该节点，卸载其文件系统后再挂载。仅当多数派的数据永久丢失时，才在幸存节点上运行 `quorumlog recover`：该节点缺少的消息将会丢失。",
+  majority_empty: "{nodes} 丢失了数据，并且占多数",
+  recover_survivor: "等待无法恢复。如果它们的卷或磁盘仍然存在，请重新挂载。否则请参阅 docs/guides/runbooks.md#recover-from-the-last-surviving-node。",
   no_full_log: "运行中的数据节点都缺少见证节点日志尾部之前的日志",
   await_data_node: "副本组正在等待另一个数据节点。不要删除它的数据。",
   passing_tail: "见证节点 {node} 正在把日志尾部传给数据节点（剩余 {bytes} 字节）",
