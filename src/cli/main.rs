@@ -15,6 +15,7 @@ mod diagnostics;
 mod drill;
 mod error;
 mod fence;
+mod guard;
 mod import;
 mod logging;
 mod namesrv;
@@ -86,6 +87,8 @@ enum Command {
     Serve(serve::ServeArgs),
     /// Run a standalone name server (optional: each broker has a built-in name server)
     Namesrv(namesrv::NamesrvArgs),
+    /// Keep a port open while every voter is in sync, for a disruption budget of Kubernetes
+    Guard(guard::GuardArgs),
     /// Promote a slave to master after the master has failed
     Promote(promote::PromoteArgs),
     /// Take a consistent, verified copy of a node's data directory (running or stopped)
@@ -253,6 +256,7 @@ impl Cli {
             Command::Promote(args) => promote::run(&args),
             Command::Backup(args) => recover::backup(&args),
             Command::Recover(args) => recover::recover(&args),
+            Command::Guard(args) => guard::run(&args),
             Command::Fence(args) => fence::run(&args),
             Command::Import(args) => import::run(&args),
             Command::Migrate(args) => {

@@ -12,7 +12,7 @@ use crate::{CliError, CliResult};
 
 /// The headings of the first help page, and the commands under each heading.
 const TASKS: &[(&str, &str)] = &[
-    ("Run", "cluster init apply serve namesrv config"),
+    ("Run", "cluster init apply serve namesrv guard config"),
     (
         "Work with messages",
         "send read query dead-letter transaction",

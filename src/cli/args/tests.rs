@@ -42,12 +42,12 @@ const GLOSSARY: &[(&str, &str, &str)] = &[
 ];
 
 /// Servers, and commands whose result is a file. All other commands report.
-const WITHOUT_REPORT: &str =
-    "serve, namesrv, cluster, init, apply, restore, secure, secret, bundle, man, completions";
+const WITHOUT_REPORT: &str = "serve, namesrv, guard, cluster, init, apply, restore, secure, secret, \
+    bundle, man, completions";
 
 /// Commands that only read or add, or whose change another command reverses. `drill --on` has its
 /// own confirmation flag. All other commands are destructive.
-const NOT_DESTRUCTIVE: &str = "serve, namesrv, cluster, status, doctor, bundle, clients, send, \
+const NOT_DESTRUCTIVE: &str = "serve, namesrv, guard, cluster, status, doctor, bundle, clients, send, \
     read, query, backup, import, init, leader transfer, maintenance, upgrade status, \
     secure, secret, bench, drill, man, completions, log dump, log verify, config check, \
     config get, topic list, topic show, topic create, group list, group lag, group show, \

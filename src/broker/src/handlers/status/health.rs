@@ -640,6 +640,27 @@ impl GroupReport {
         leader(&self.members).filter(|_| follows)
     }
 
+    /// Returns whether a peer names a working leader that the collecting node does not follow. A
+    /// node that reaches no peer cannot tell its isolation from a lost majority.
+    pub fn is_bypassed(&self) -> bool {
+        match self.leader_report() {
+            Some(leader) => leader.has_majority() && self.own_leader().is_none(),
+            None => active_leader(&self.members).is_some(),
+        }
+    }
+
+    /// Returns whether the group would keep its majority without any one voter: it accepts writes,
+    /// every voter is in sync and outside maintenance, and no link is missing.
+    pub fn can_spare_any_voter(&self) -> bool {
+        let mut voters = self.members.iter().filter(|member| member.votes);
+        let is_in_sync = self.leader_report().is_some_and(|leader| {
+            voters.all(|voter| voter.is_in_sync_with(leader) && !voter.in_maintenance)
+        });
+        let mut reasons = self.health.reasons.iter();
+        let lacks_link = reasons.any(|reason| reason.code == "link_missing");
+        is_in_sync && !lacks_link && self.health.state != State::Unavailable
+    }
+
     /// Returns whether the collecting node accepts sends, as the leader or by forwarding them.
     pub fn is_ready_for_writes(&self) -> bool {
         let forwards = self

@@ -417,7 +417,8 @@ fn is_own_name(host: &[u8], keys: &WebConfig) -> bool {
 }
 
 /// Answers `/readyz`: succeeds if this node would serve or forward a request of the `wanted`
-/// kind (`write` or `read`). For `replica`, it succeeds if this node has caught up.
+/// kind (`write` or `read`). For `replica`, it succeeds if this node has caught up. For
+/// `response`, it fails only if another node would give clients a better response.
 fn ready(group: &GroupReport, wanted: &str) -> Answer {
     let why = match wanted {
         "" | "write" | "read" if group.is_drained() => {
@@ -426,6 +427,7 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
         "" | "write" => group
             .is_ready_for_writes()
             .then(|| group.health.summary.clone()),
+        "response" => (!group.is_bypassed()).then(|| group.health.summary.clone()),
         "replica" => group
             .own()
             .filter(|own| own.ready)
@@ -436,7 +438,9 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
         _ => {
             return Err((
                 StatusCode::BAD_REQUEST,
-                reasons::other("invalid query: use for=replica, for=write or for=read"),
+                reasons::other(
+                    "invalid query: use for=replica, for=response, for=write or for=read",
+                ),
             ));
         }
     };

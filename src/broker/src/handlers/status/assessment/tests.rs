@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use quorumlog_raft::Role;
 
 use super::*;
-use crate::handlers::status::health::{Replica, Tail};
+use crate::handlers::status::health::{GroupReport, Replica, Tail};
 
 /// Builds a group with one letter per node: `L` leader, `R` leader that rejects sends, `O` old
 /// leader, `M` master without enough slaves, `f` follower, `b` behind, `d` full disk, `s`
@@ -266,4 +266,47 @@ fn a_majority_that_stays_empty_is_not_awaited() {
         let is_futile = sentence.contains("n1 and n2 have lost their data");
         assert_eq!(is_futile, expected, "{letters}: {sentence}");
     }
+}
+
+/// Returns the report that n1 collects. All nodes follow n0 if it leads.
+fn report_of(mut members: Vec<Member>) -> GroupReport {
+    let leader = leader(&members).map(|leader| leader.name.clone());
+    for own in members.iter_mut().flat_map(|member| &mut member.report) {
+        own.leader = leader.clone();
+    }
+    GroupReport {
+        health: assess(&members),
+        cluster: String::new(),
+        group: String::new(),
+        mode: String::new(),
+        seen_from: "n1".into(),
+        leader,
+        members,
+        notes: Vec::new(),
+    }
+}
+
+#[test]
+fn a_voter_can_be_spared_only_while_all_voters_are_in_sync_and_connected() {
+    let spares = |members| report_of(members).can_spare_any_voter();
+    for letters in ["Lff", "Lfw", "Lfc"] {
+        assert!(spares(group(letters)), "{letters}");
+    }
+    for letters in ["Lf-", "Lfb", "Lfr", "Lfd", "Lfx", "Lpw", "Rff", "-ff"] {
+        assert!(!spares(group(letters)), "{letters}");
+    }
+    let (mut cut, mut maintained) = (group("Lff"), group("Lff"));
+    cut[1].report.as_mut().unwrap().reaches.remove("n2");
+    maintained[2].in_maintenance = true;
+    assert!(!spares(cut) && !spares(maintained));
+}
+
+#[test]
+fn a_node_is_bypassed_only_if_a_peer_names_a_leader_that_it_does_not_follow() {
+    for letters in ["Lff", "-f-", "-ff"] {
+        assert!(!report_of(group(letters)).is_bypassed(), "{letters}");
+    }
+    let mut cut_from_leader = group("-ff");
+    cut_from_leader[2].report.as_mut().unwrap().active_leader = Some("n0".into());
+    assert!(report_of(cut_from_leader).is_bypassed());
 }
