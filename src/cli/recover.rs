@@ -4,6 +4,7 @@ mod backup;
 mod directories;
 mod freshness;
 mod json;
+mod series;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

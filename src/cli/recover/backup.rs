@@ -1,8 +1,10 @@
 //! `quorumlog backup`: a full copy, a linked backup, or the check of a linked backup.
 
+use std::num::NonZeroUsize;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use quorumlog_broker::node::recover::{self, Summary};
 use quorumlog_config::Config;
@@ -11,10 +13,14 @@ use quorumlog_raft::offline::{Links, check_links};
 use quorumlog_store::space::Demand;
 
 use super::json::{BackupOutput, CheckOutput};
+use super::series::Series;
 use super::{failed, freshness, load};
 use crate::args::{Format, ProgressLine};
+use crate::client::{connector, group_report};
 use crate::error::{CliError, CliResult};
 use crate::serve;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct BackupArgs {
@@ -27,6 +33,17 @@ pub(crate) struct BackupArgs {
     /// The node's configuration file, for the limits of a backup on the node's own disk
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Write the backup into a new subdirectory of BACKUP_DIR, and then keep only this many
+    #[arg(
+        long,
+        value_name = "COUNT",
+        requires = "broker",
+        conflicts_with = "link"
+    )]
+    keep: Option<NonZeroUsize>,
+    /// The node's address; the command fails unless that node accepts writes
+    #[arg(long, value_name = "HOST:PORT")]
+    broker: Option<String>,
     /// Make hard links instead of copies, on the node's own file system
     #[arg(long)]
     link: bool,
@@ -35,7 +52,7 @@ pub(crate) struct BackupArgs {
     earlier_links: Option<PathBuf>,
     /// Only check that no file of this linked backup has changed since it was taken
     #[arg(long, value_name = "BACKUP_DIR")]
-    #[arg(conflicts_with_all = ["from", "to", "config", "link", "earlier_links"])]
+    #[arg(conflicts_with_all = ["from", "to", "config", "keep", "broker", "link", "earlier_links"])]
     check_links: Option<PathBuf>,
     #[command(flatten)]
     format: Format,
@@ -59,9 +76,19 @@ fn check(dir: &Path, format: Format) -> Result<(), CliError> {
 
 fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
     serve::keep_new_files_private();
-    check_space(args, from, to)?;
+    if let Some(address) = &args.broker {
+        check_node(address)?;
+    }
     let is_running = freshness::is_running(from);
-    let summary = transfer(args, from, to)?;
+    let (to, summary) = match args.keep {
+        Some(keep) => {
+            let (series, begun_ms) = (Series::open(to)?, Env::real().clock.wall_ms());
+            let summary = transfer(args, from, &series.incomplete())?;
+            let end = (summary.log.identity.group.as_str(), summary.log.last.index);
+            (series.add(end, begun_ms, keep.get())?, summary)
+        }
+        None => (to.into(), transfer(args, from, to)?),
+    };
     let age = freshness::age(summary.newest_message_ms, Env::real().clock.wall_ms());
     if is_running == Some(false) {
         eprintln!(
@@ -70,7 +97,7 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
             from.display()
         );
     }
-    let json = BackupOutput::of(to, &summary, is_running);
+    let json = BackupOutput::of(&to, &summary, is_running);
     let end = match summary.newest_message_ms {
         // The segments that were not read may have messages.
         None if args.earlier_links.is_some() => format!("entry {}", summary.log.last),
@@ -92,7 +119,21 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
     args.format.print(&json, &text)
 }
 
+/// The backups of a stopped or lagging node would replace all current backups.
+fn check_node(address: &str) -> Result<(), CliError> {
+    let why = match group_report(&connector(REPORT_TIMEOUT), address) {
+        Ok(report) if report.is_ready_for_writes() => return Ok(()),
+        Ok(report) => report.health.summary,
+        Err(error) => error.to_string(),
+    };
+    Err(CliError::new(format!(
+        "{address} accepts no writes, so its data may be outdated: {why}. Repeat the command when \
+         it does, or omit --keep and --broker"
+    )))
+}
+
 fn transfer(args: &BackupArgs, from: &Path, to: &Path) -> Result<Summary, CliError> {
+    check_space(args, from, to)?;
     // A target inside the source is found by its path.
     let [from, to] = &[from, to].map(resolved);
     let env = Env::real();

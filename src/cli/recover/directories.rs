@@ -13,6 +13,7 @@ use std::path::Path;
 use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::offline::marker_if_vacant;
 
+use super::series::backups_in;
 use crate::error::CliError;
 
 /// Keeps a node from starting with `dir` until a restore or a salvage has succeeded. Returns false
@@ -47,7 +48,7 @@ fn create_marker(files: &dyn Files, dir: &Path, marker: &Path) -> io::Result<()>
     files.sync_dir(dir)
 }
 
-/// Fails if this user may not read the directory `source`.
+/// Fails if this user may not read the directory `source`, or if it is the parent of backups.
 pub(super) fn check_source(source: &Path) -> Result<(), CliError> {
     let name = source.display();
     let listed = source.read_dir();
@@ -56,6 +57,14 @@ pub(super) fn check_source(source: &Path) -> Result<(), CliError> {
             "this user may not read {name}. Run `chown -R {} {name}` as root, check the modes of \
              its parent directories, and repeat the command",
             rustix::process::geteuid().as_raw()
+        )));
+    }
+    let backups = backups_in(source).unwrap_or_default();
+    if !backups.is_empty() {
+        let lines = backups.iter().map(|path| format!("\n  {}", path.display()));
+        return Err(CliError::new(format!(
+            "{name} contains backups. Pass one of them with --from:{}",
+            lines.collect::<String>()
         )));
     }
     Ok(())

@@ -1,0 +1,189 @@
+//! A directory of full backups that are named after their start, as `backup --keep` writes it.
+//!
+//! Only a verified backup gets such a name, so a failure never deletes a backup. Neither does a
+//! group that has lost its data and has formed again under its old name.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use chrono::{DateTime, NaiveDateTime};
+use quorumlog_raft::env::Env;
+use quorumlog_raft::log::supersedes;
+use quorumlog_store::replace_file;
+
+use crate::error::CliError;
+
+/// The script of `apply` uses the same names.
+const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%SZ";
+const INCOMPLETE: &str = "incomplete";
+/// The file with the last index and the group name of the newest backup, separated by a space.
+const NEWEST: &str = "newest";
+
+/// A directory of backups, locked against other writers.
+pub(super) struct Series {
+    dir: PathBuf,
+    _lock: File,
+}
+
+impl Series {
+    /// Creates and locks `dir`, and removes the remains of an interrupted backup.
+    pub(super) fn open(dir: &Path) -> Result<Series, CliError> {
+        let created = fs::create_dir_all(dir).and_then(|()| File::create(dir.join("lock")));
+        let lock = created.map_err(cannot_write(dir))?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::Error(error) => cannot_write(dir)(error),
+            TryLockError::WouldBlock => CliError::new(format!(
+                "another backup is writing to {}. Wait until it has ended",
+                dir.display()
+            )),
+        })?;
+        let series = Series {
+            dir: dir.into(),
+            _lock: lock,
+        };
+        match fs::remove_dir_all(series.incomplete()) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot_write(dir)(error)),
+            _ => Ok(series),
+        }
+    }
+
+    /// Returns the place for the next backup.
+    pub(super) fn incomplete(&self) -> PathBuf {
+        self.dir.join(INCOMPLETE)
+    }
+
+    /// Fails unless a log of `group` that ends at `index` can continue the newest backup.
+    fn check_continues(&self, group: &str, index: u64) -> Result<(), CliError> {
+        let path = self.dir.join(NEWEST);
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        let newest = text.split_once(' ');
+        let continues = newest.is_none_or(|(last, name)| {
+            supersedes(group, name)
+                || (group == name && last.parse().is_ok_and(|last: u64| last <= index))
+        });
+        match continues {
+            true => Ok(()),
+            false => Err(CliError::new(format!(
+                "the log does not continue the newest backup, so the group has lost its data, or \
+                 is another group. Restore a backup, or remove {} to let the new backups replace \
+                 the old ones",
+                path.display()
+            ))),
+        }
+    }
+
+    /// Names the verified backup in [`Self::incomplete`] after `begun_ms`, a Unix time. Then deletes
+    /// the oldest backups until `keep` remain. Returns the path of the new backup.
+    pub(super) fn add(
+        &self,
+        (group, index): (&str, u64),
+        begun_ms: i64,
+        keep: usize,
+    ) -> Result<PathBuf, CliError> {
+        self.check_continues(group, index)?;
+        let begun = DateTime::from_timestamp_millis(begun_ms).unwrap_or_default();
+        let newest = self.dir.join(begun.format(NAME_FORMAT).to_string());
+        let end = format!("{index} {group}");
+        replace_file(
+            &*Env::real().files,
+            &self.dir.join(NEWEST),
+            &[end.as_bytes()],
+        )
+        .and_then(|()| self.rotate(&newest, keep))
+        .map_err(cannot_write(&self.dir))?;
+        Ok(newest)
+    }
+
+    fn rotate(&self, newest: &Path, keep: usize) -> io::Result<()> {
+        // After a clock step, the newest backup need not have the highest name.
+        let older = backups_in(&self.dir)?;
+        fs::rename(self.incomplete(), newest)?;
+        File::open(&self.dir)?.sync_all()?;
+        for old in older.iter().rev().skip(keep - 1) {
+            fs::rename(old, self.incomplete())?;
+            fs::remove_dir_all(self.incomplete())?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the paths of the backups in `dir`, oldest first.
+pub(super) fn backups_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut backups = Vec::new();
+    for entry in dir.read_dir()? {
+        let name = entry?.file_name();
+        if NaiveDateTime::parse_from_str(&name.to_string_lossy(), NAME_FORMAT).is_ok() {
+            backups.push(dir.join(name));
+        }
+    }
+    backups.sort();
+    Ok(backups)
+}
+
+fn cannot_write(dir: &Path) -> impl Fn(io::Error) -> CliError {
+    move |error| {
+        CliError::new(format!(
+            "cannot write to {}: {error}. Check that the storage is mounted, has free space, and \
+             belongs to this user",
+            dir.display()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(dir: &Path, second: i64) -> PathBuf {
+        let series = Series::open(dir).unwrap();
+        fs::create_dir_all(series.incomplete().join("log")).unwrap();
+        series.add(("g", 7), second * 1000, 2).unwrap()
+    }
+
+    #[test]
+    fn the_new_backup_and_the_newest_others_remain() {
+        let dir = tempfile::tempdir().unwrap();
+        let foreign = dir.path().join("backup-before-upgrade");
+        fs::create_dir(&foreign).unwrap();
+        let [_, second, third] = [10, 20, 30].map(|second| add(dir.path(), second));
+        assert_eq!(backups_in(dir.path()).unwrap(), [second, third.clone()]);
+        let after_clock_step = add(dir.path(), 5);
+        assert_eq!(backups_in(dir.path()).unwrap(), [after_clock_step, third]);
+        assert!(foreign.exists());
+    }
+
+    #[test]
+    fn a_group_that_has_formed_again_replaces_no_backup() {
+        let dir = tempfile::tempdir().unwrap();
+        let series = Series::open(dir.path()).unwrap();
+        let ends = [
+            (("g", 7), true),
+            (("g", 6), false),
+            (("h", 9), false),
+            (("g.recovered-1", 5), true),
+            (("g", 9), false),
+        ];
+        for (second, (end, expected)) in (0..).zip(ends) {
+            let before = backups_in(dir.path()).unwrap();
+            fs::create_dir_all(series.incomplete()).unwrap();
+            assert_eq!(
+                series.add(end, second * 1000, 1).is_ok(),
+                expected,
+                "{end:?}"
+            );
+            assert_eq!(backups_in(dir.path()).unwrap() != before, expected);
+        }
+    }
+
+    #[test]
+    fn a_second_writer_leaves_the_running_backup_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let running = Series::open(dir.path()).unwrap();
+        let incomplete = running.incomplete();
+        fs::create_dir(&incomplete).unwrap();
+        assert!(Series::open(dir.path()).is_err() && incomplete.exists());
+        drop(running);
+        assert!(Series::open(dir.path()).is_ok() && !incomplete.exists());
+    }
+}
