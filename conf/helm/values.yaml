@@ -12,7 +12,7 @@ image:
 # The broker groups. The data nodes of the first two groups are also the name servers.
 groups:
   - name: broker-a
-    # The number of voters, including a witness. It cannot change after the installation.
+    # The number of voters, including a witness. It can only grow, by the procedure in the guide.
     # voters: 3
     # Makes the last of three voters a witness. It cannot change after the installation.
     # witness: false
@@ -25,6 +25,9 @@ groups:
     #   ports: {broker: 10911, grpc: 8081, namesrv: 9876}
     #   annotations: {}
     #   loadBalancerSourceRanges: []
+
+# The name of a group whose data nodes stop. Their pods keep running, for `quorumlog recover`.
+recovery: ""
 
 # Keys of docs/reference/configuration.md for all nodes, such as `fileReservedTime: 168`.
 config: {}
@@ -57,28 +60,60 @@ topologyKey: kubernetes.io/hostname
 # The time for clients and the other nodes to settle before an update stops the next pod.
 minReadySeconds: 10
 
+# The time for the Services to remove a pod before its node stops. It needs Kubernetes 1.30.
+preStopSeconds: 5
+
+# Scheduled full backups of the first node of each group.
+backup:
+  # An existing claim with ReadWriteMany, such as a network file system. Empty means no backups.
+  claimName: ""
+  schedule: "0 3 * * *"
+  # The number of backups of each group. The claim needs room for one more.
+  keep: 7
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  labels: {}
+  annotations: {}
+
 # The pods of data nodes.
 data:
-  # Kubernetes does not allow an upgrade to change the next two values.
+  # To change the next two values, follow the procedure for a larger volume in the guide.
   storage: 100Gi
   storageClassName: ""
   # A CPU limit would throttle heartbeats and cause elections.
-  # The default limits on clients follow limits.memory, or else the memory of the whole machine.
-  # On a shared machine, set limits.memory or the key machineMemoryBytes (docs/reference/limits.md).
+  # The default limits on clients follow limits.memory, or else requests.memory
+  # (docs/reference/limits.md).
   resources:
     requests: {cpu: "1", memory: 2Gi}
+  labels: {}
   annotations: {}
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  serviceAccountName: ""
+  nodeAffinity: {}
+  topologySpreadConstraints: []
+  # Additions to the pod.
+  initContainers: []
+  containers: []
+  volumes: []
+  # Additions to the node's container.
+  env: []
+  volumeMounts: []
 
-# The pods of witnesses.
+# The pods of witnesses. They accept all keys of `data`.
 witness:
   # The volume must hold all writes while a data node is down.
   storage: 20Gi
   storageClassName: ""
   resources:
     requests: {cpu: 500m, memory: 256Mi}
+
+# The pod that holds a drain while a voter of its group is not in sync.
+guard:
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  labels: {}
   annotations: {}
   nodeSelector: {}
   tolerations: []

@@ -10,6 +10,13 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{- end }}
 
+{{/* The labels of a pod that is not a node. Arguments: root, group, role. */}}
+{{- define "quorumlog.toolLabels" -}}
+app.kubernetes.io/name: quorumlog-{{ .role }}
+app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
+quorumlog/group: {{ .group.name | quote }}
+{{- end }}
+
 {{/* The DNS domain of the pods. */}}
 {{- define "quorumlog.domain" -}}
 {{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
@@ -41,7 +48,8 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
     {{- $host := dig "external" "host" (printf "%s.%s.svc" $name $.Release.Namespace) $group }}
     {{- $groups = append $groups (merge $group (dict
       "objectName" $name "voters" $voters "dataHosts" $hosts "peers" (join ";" $peers)
-      "host" $host "ports" $ports "isNameServer" (lt $index 2))) }}
+      "host" $host "ports" $ports "isNameServer" (lt $index 2)
+      "recovery" (eq .name $.Values.recovery))) }}
   {{- end }}
   {{- toJson $groups }}
 {{- end }}
@@ -58,6 +66,8 @@ enableDLegerCommitLog: true
 brokerName: {{ .group.name | quote }}
 dLegerGroup: {{ .group.name | quote }}
 dLegerPeers: {{ .group.peers }}
+# A StatefulSet runs one pod for each id, so no clone can take a peer's place.
+learnPeerAddresses: true
 witness: {{ eq .role "witness" }}
 {{- if .root.Values.security.enabled }}
 securityDir: /run/secrets/quorumlog
@@ -97,6 +107,12 @@ namesrvAddr: {{ concat (index $groups 0).dataHosts (index $groups 1).dataHosts |
     {{- end }}
     {{- $_ := set $keys $name $value }}
   {{- end }}
+{{- end }}
+{{- $resources := (get .root.Values .role).resources | default dict }}
+{{- $hasSize := or (hasKey $keys "MACHINEMEMORYBYTES") (dig "limits" "memory" "" $resources) }}
+{{- if and (not $hasSize) (dig "requests" "memory" "" $resources) }}
+- name: QUORUMLOG_MACHINEMEMORYBYTES
+  valueFrom: {resourceFieldRef: {resource: requests.memory}}
 {{- end }}
 {{- range $key, $value := $keys }}
 - name: QUORUMLOG_{{ $key }}

@@ -1,6 +1,8 @@
-{{- range include "quorumlog.groups" . | fromJsonArray }}
+{{- range $group := include "quorumlog.groups" . | fromJsonArray }}
+{{- if gt (int .voters) 1 }}
+{{- $guard := dict "root" $ "group" $group "role" "guard" "pods" $.Values.guard }}
 ---
-# One budget covers the data nodes and the witness.
+# The budget counts the data nodes, the witness and the guard, and spares one of them.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -8,8 +10,51 @@ metadata:
   labels: {{- include "quorumlog.labels" $ | nindent 4 }}
 spec:
   # maxUnavailable would not count a witness whose pod does not exist.
-  minAvailable: {{ sub .voters 1 }}
+  minAvailable: {{ .voters }}
+  # After the eviction of a voter, the unready guard must not hold the rest of the drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
-    matchLabels: {{- include "quorumlog.selector" $ | nindent 6 }}
+    matchLabels:
+      app.kubernetes.io/instance: {{ $.Release.Name | quote }}
       quorumlog/group: {{ .name | quote }}
+    matchExpressions:
+      - {key: app.kubernetes.io/name, operator: In, values: [quorumlog, quorumlog-guard]}
+---
+# A node that is cut off stays ready, so that its clients receive a refusal. The guard is ready only
+# while every voter is in sync.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .objectName }}-guard
+  labels: {{- include "quorumlog.labels" $ | nindent 4 }}
+spec:
+  replicas: 1
+  # Two ready guards would let the budget spare two voters.
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {{- include "quorumlog.toolLabels" $guard | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "quorumlog.toolLabels" $guard | nindent 8 }}
+        {{- with $.Values.guard.labels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      annotations: {{ toJson $.Values.guard.annotations }}
+    spec:
+      {{- include "quorumlog.pod" $guard | nindent 6 }}
+      terminationGracePeriodSeconds: 1
+      containers:
+        - {{ include "quorumlog.container" $ | indent 10 | trim }}
+          args: {{ include "quorumlog.guardArgs" $guard }}
+          readinessProbe:
+            tcpSocket: {port: 5558}
+            periodSeconds: 1
+            failureThreshold: 1
+          resources: {{- toYaml $.Values.guard.resources | nindent 12 }}
+      {{- if $.Values.security.enabled }}
+          env: {{- include "quorumlog.login" $ | nindent 12 }}
+          volumeMounts: [{name: secret, mountPath: /run/secrets/quorumlog, readOnly: true}]
+      volumes: {{- include "quorumlog.loginVolume" $ | nindent 8 }}
+      {{- end }}
+{{- end }}
 {{- end }}

@@ -1,10 +1,11 @@
-{{- $image := .Values.image }}
-{{- $repository := required "Set image.repository to your copy of the image" $image.repository }}
 {{- range $group := include "quorumlog.groups" . | fromJsonArray }}
 {{- $voters := set (include "quorumlog.selector" $ | fromYaml) "quorumlog/group" .name | toYaml }}
 {{- range $role := empty .witness | ternary (list "data") (list "data" "witness") }}
 {{- $isData := eq $role "data" }}
 {{- $pods := get $.Values $role }}
+{{- $node := dict "root" $ "group" $group "role" $role "pods" $pods }}
+{{- $isIdle := and $isData $group.recovery }}
+{{- $backups := and $isIdle $.Values.backup.claimName }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -33,22 +34,22 @@ spec:
     metadata:
       labels: {{- $voters | nindent 8 }}
         app.kubernetes.io/component: {{ $role }}
-        quorumlog/name-server: {{ and $isData $group.isNameServer | quote }}
+        quorumlog/name-server: {{ and $isData $group.isNameServer (not $isIdle) | quote }}
+        {{- with $pods.labels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- with $pods.annotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- with $image.pullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- range $key, $value := pick $pods "nodeSelector" "tolerations" "priorityClassName" }}
-      {{- if $value }}
-      {{ $key }}: {{ toJson $value }}
-      {{- end }}
+      {{- include "quorumlog.pod" $node | nindent 6 }}
+      {{- if $isIdle }}
+      terminationGracePeriodSeconds: 1
       {{- end }}
       affinity:
+        {{- with $pods.nodeAffinity }}
+        nodeAffinity: {{- toYaml . | nindent 10 }}
+        {{- end }}
         podAntiAffinity:
           {{- with $.Values.topologyKey }}
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -62,12 +63,15 @@ spec:
                 topologyKey: topology.kubernetes.io/zone
                 labelSelector:
                   matchLabels: {{- $voters | nindent 20 }}
-      securityContext: {{- toYaml $.Values.podSecurityContext | nindent 8 }}
       containers:
-        - name: quorumlog
-          image: "{{ $repository }}:{{ $image.tag | default $.Chart.AppVersion }}"
-          imagePullPolicy: {{ $image.pullPolicy }}
+        - {{ include "quorumlog.container" $ | indent 10 | trim }}
+          {{- if $isIdle }}
+          # The image has no shell. This command keeps the pod running, and opens no data.
+          args: {{ include "quorumlog.guardArgs" $node }}
+          {{- else }}
           args: [serve, -c, /dev/null]
+          {{- include "quorumlog.probes" $node | nindent 10 }}
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -76,11 +80,12 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             {{- if $.Values.security.enabled }}
-            - name: QUORUMLOG_CLIENT_CONFIG
-              value: /run/secrets/quorumlog/client.conf
+            {{- include "quorumlog.login" $ | nindent 12 }}
             {{- end }}
-            {{- $node := dict "root" $ "group" $group "role" $role }}
             {{- include "quorumlog.variables" $node | trim | nindent 12 }}
+            {{- with $pods.env }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - {name: broker, containerPort: 10911}
             - {name: peer, containerPort: 40911}
@@ -92,44 +97,30 @@ spec:
             - {name: namesrv, containerPort: 9876}
             {{- end }}
             {{- end }}
-          # Updates and evictions wait for this probe. The threshold is a week, because a restart
-          # would not help a pod that waits for its peers.
-          startupProbe:
-            {{- if $isData }}
-            httpGet: {path: "/readyz?for=replica", port: http}
-            {{- else }}
-            # A witness has no /readyz. It opens this port when it has read its log.
-            tcpSocket: {port: broker}
-            {{- end }}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 302400
-          # Afterwards, a pod stays in the Service while it responds. With /readyz, a lost majority
-          # would empty the Service, and clients would not receive IN_SYNC_REPLICAS_NOT_ENOUGH.
-          readinessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 1
-            failureThreshold: 2
-          # A Service does not close connections. Only a restart frees the clients of a hung pod.
-          livenessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 5
-            terminationGracePeriodSeconds: 1
           resources: {{- toYaml $pods.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorumlog}
             - {name: secret, mountPath: /run/secrets/quorumlog, readOnly: true}
+            {{- if $backups }}
+            - {name: backup, mountPath: /backup}
+            {{- end }}
+            {{- with $pods.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+        {{- with $pods.containers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
         - name: secret
           secret:
             secretName: {{ $.Values.security.secretName | quote }}
             defaultMode: 288 # 0440
+        {{- with $backups }}
+        - {name: backup, persistentVolumeClaim: {claimName: {{ quote . }}}}
+        {{- end }}
+        {{- with $pods.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

@@ -5,6 +5,20 @@
 {{- if regexMatch ":[^/]*$" .Values.image.repository }}
   {{- fail "image.repository has a tag or a digest. Set image.tag to TAG or TAG@DIGEST instead" }}
 {{- end }}
+{{- range $role := list "data" "witness" "guard" "backup" }}
+  {{- range $label, $_ := (get $.Values $role).labels }}
+    {{- if regexMatch `^(quorumlog/|app\.kubernetes\.io/(name|instance|component)$)` $label }}
+      {{- fail (printf "The chart sets %s. Remove it from %s.labels" $label $role) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- $names := list "" }}
+{{- range .Values.groups }}
+  {{- $names = append $names .name }}
+{{- end }}
+{{- if not (has .Values.recovery $names) }}
+  {{- fail (printf "recovery names %s. Set it to the name of a group" .Values.recovery) }}
+{{- end }}
 {{- $claims := list (print .Release.Name "-nodes") }}
 {{- range $group := include "quorumlog.groups" . | fromJsonArray }}
   {{- /* The name of a StatefulSet, which can end in -witness, has at most 52 characters. */}}
@@ -42,7 +56,8 @@
     {{- end }}
   {{- end }}
   {{- $installed := lookup "apps/v1" "StatefulSet" $.Release.Namespace .objectName }}
-  {{- if ne .peers (dig "metadata" "annotations" "quorumlog/peers" .peers $installed) }}
-    {{- fail (printf "The voters of %s cannot change. Restore voters and witness" .name) }}
+  {{- $peers := dig "metadata" "annotations" "quorumlog/peers" .peers $installed }}
+  {{- if not (hasPrefix $peers .peers) }}
+    {{- fail (printf "%s cannot lose or replace a voter. Restore voters and witness" .name) }}
   {{- end }}
 {{- end }}

@@ -1,0 +1,83 @@
+{{/* The fields that all pods have. Arguments: root, and the values of the pods. */}}
+{{- define "quorumlog.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{- toYaml .root.Values.podSecurityContext | nindent 2 }}
+{{- with .root.Values.image.pullSecrets }}
+imagePullSecrets: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- $fields := pick .pods "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName"
+  "topologySpreadConstraints" "initContainers" }}
+{{- range $key, $value := $fields }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The fields that all containers of the image have. */}}
+{{- define "quorumlog.container" -}}
+{{- $image := .Values.image }}
+{{- $repository := required "Set image.repository to your copy of the image" $image.repository -}}
+name: quorumlog
+image: "{{ $repository }}:{{ $image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ $image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* With security.enabled: the variable that makes commands log in. */}}
+{{- define "quorumlog.login" -}}
+- {name: QUORUMLOG_CLIENT_CONFIG, value: /run/secrets/quorumlog/client.conf}
+{{- end }}
+
+{{/* With security.enabled: the volume with the login, for a pod that is not a node. */}}
+{{- define "quorumlog.loginVolume" -}}
+- name: secret
+  secret:
+    secretName: {{ .Values.security.secretName | quote }}
+    defaultMode: 288 # 0440
+    items: [{key: client.conf, path: client.conf}, {key: ca.pem, path: ca.pem}]
+{{- end }}
+
+{{/* The arguments of `quorumlog guard`. Arguments: root, group. */}}
+{{- define "quorumlog.guardArgs" -}}
+[guard, --broker, "{{ .group.objectName }}.{{ .root.Release.Namespace }}.svc:10911"]
+{{- end }}
+
+{{/* The probes and the hook of a running node. Arguments: root, role. */}}
+{{- define "quorumlog.probes" -}}
+# Updates and evictions wait for this probe. The threshold is a week, because a restart
+# would not help a pod that waits for its peers.
+startupProbe:
+  {{- if eq .role "data" }}
+  httpGet: {path: "/readyz?for=replica", port: http}
+  {{- else }}
+  # A witness has no /readyz. It opens this port when it has read its log.
+  tcpSocket: {port: broker}
+  {{- end }}
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 302400
+# Afterwards, a pod leaves the Service only if another pod would serve its clients better. A lost
+# majority must not empty the Service, or clients would not receive IN_SYNC_REPLICAS_NOT_ENOUGH.
+readinessProbe:
+  httpGet: {path: "{{ eq .role "data" | ternary "/readyz?for=response" "/livez" }}", port: http}
+  periodSeconds: 1
+  timeoutSeconds: 3
+  failureThreshold: 3
+# A Service does not close connections. Only a restart frees the clients of a hung pod.
+livenessProbe:
+  httpGet: {path: /livez, port: http}
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 5
+  terminationGracePeriodSeconds: 1
+{{- $canSleep := semverCompare ">=1.30-0" .root.Capabilities.KubeVersion.Version }}
+{{- if and $canSleep (eq .role "data") .root.Values.preStopSeconds }}
+lifecycle:
+  preStop: {sleep: {seconds: {{ .root.Values.preStopSeconds }}}}
+{{- end }}
+{{- end }}

@@ -1,0 +1,62 @@
+{{- $backup := .Values.backup }}
+{{- if $backup.claimName }}
+{{- range $group := include "quorumlog.groups" . | fromJsonArray }}
+{{- $pods := pick $.Values.data "tolerations" "serviceAccountName" }}
+{{- $job := dict "root" $ "group" $group "role" "backup" "pods" $pods }}
+{{- $source := printf "%s-0" .objectName }}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ .objectName }}-backup
+  labels: {{- include "quorumlog.labels" $ | nindent 4 }}
+spec:
+  schedule: {{ quote $backup.schedule }}
+  suspend: {{ .recovery | default false }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    metadata:
+      labels: {{- include "quorumlog.toolLabels" $job | nindent 8 }}
+    spec:
+      template:
+        metadata:
+          labels: {{- include "quorumlog.toolLabels" $job | nindent 12 }}
+            {{- with $backup.labels }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          annotations: {{ toJson $backup.annotations }}
+        spec:
+          {{- include "quorumlog.pod" $job | nindent 10 }}
+          restartPolicy: Never
+          terminationGracePeriodSeconds: 1
+          # Only the pods of one worker can share a volume.
+          affinity:
+            podAffinity:
+              requiredDuringSchedulingIgnoredDuringExecution:
+                - topologyKey: kubernetes.io/hostname
+                  labelSelector:
+                    matchLabels: {statefulset.kubernetes.io/pod-name: {{ $source }}}
+          containers:
+            - {{ include "quorumlog.container" $ | indent 14 | trim }}
+              args:
+                - backup
+                - /var/lib/quorumlog/store
+                - /backup/{{ .objectName }}
+                - --keep={{ $backup.keep }}
+                - --broker={{ first .dataHosts }}:10911
+              resources: {{- toYaml $backup.resources | nindent 16 }}
+              volumeMounts:
+                - {name: data, mountPath: /var/lib/quorumlog, readOnly: true}
+                - {name: backup, mountPath: /backup}
+                {{- if $.Values.security.enabled }}
+                - {name: secret, mountPath: /run/secrets/quorumlog, readOnly: true}
+              env: {{- include "quorumlog.login" $ | nindent 16 }}
+                {{- end }}
+          volumes:
+            - {name: data, persistentVolumeClaim: {claimName: data-{{ $source }}}}
+            - {name: backup, persistentVolumeClaim: {claimName: {{ quote $backup.claimName }}}}
+            {{- if $.Values.security.enabled }}
+            {{- include "quorumlog.loginVolume" $ | nindent 12 }}
+            {{- end }}
+{{- end }}
+{{- end }}
