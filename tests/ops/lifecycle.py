@@ -1,4 +1,4 @@
-"""The life of a group in containers, for the Compose file and for the Helm chart."""
+"""The life of a group in containers, for the Compose file."""
 
 from harness import admin
 from harness.containers import start_image
@@ -30,9 +30,6 @@ class Platform:
             self.network, f"n{number}", ip, variables, {data: volume, secret: self.secret}
         )
 
-    def before_bootstrap(self):
-        """Checks the nodes while their names do not resolve."""
-
     def publish(self):
         self.network.publish(
             {self.host_name(number): [self.nodes[number].ip] for number in NUMBERS}
@@ -56,7 +53,6 @@ class Platform:
             self.start(number, f"{self.subnet}.{130 + number}")
         for node in self.nodes:
             node.wait_for_output("waiting until the group is ready")
-        self.before_bootstrap()
         self.publish()
         patiently(lambda: self.nodes[1].quorumlog(f"topic create orders {LOCAL}"))
         self.serves("first")

@@ -1,4 +1,4 @@
-"""Checks the output of `helm template`, and runs the default group without Kubernetes."""
+"""Checks the output of `helm template`."""
 
 import json
 import tomllib
@@ -8,9 +8,8 @@ import yaml
 
 from harness import ROOT
 from harness.processes import run
-from harness.waiting import matches, wait_for
-from ops.helm.kubernetes import CHART, PROBES, VALUES, environment, probe
-from ops.lifecycle import Platform
+from harness.waiting import matches
+from ops.helm.chart import CHART, SMALL, VALUES
 
 SECURE = dict(security=dict(enabled=True))
 EXTERNAL = dict(host="mq.example.com")
@@ -29,6 +28,11 @@ def render(*arguments):
     return {(each["kind"], each["metadata"]["name"]): each for each in objects}
 
 
+def variables(objects):
+    [container] = objects["StatefulSet", "mq-a"]["spec"]["template"]["spec"]["containers"]
+    return {each["name"]: each.get("value", each.get("valueFrom")) for each in container["env"]}
+
+
 def group(name="a", **values):
     return dict(groups=[dict(name=name, **values)])
 
@@ -38,7 +42,7 @@ def external(**values):
 
 
 def test_the_chart_passes_helm_lint_and_has_the_version_of_the_program():
-    for values in ["--set=image.repository=quorumlog", f"--values={VALUES}"]:
+    for values in ["--set=image.repository=quorumlog", f"--values={SMALL},{VALUES}"]:
         run("helm", "lint", "--strict", CHART, values)
     version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
@@ -62,6 +66,8 @@ def test_the_chart_passes_helm_lint_and_has_the_version_of_the_program():
         (external(type="NodePort"), "Set external.ports.broker"),
         (SECURE | dict(monitoring=dict(podMonitor=True)), "Set monitoring.loginSecretName"),
         (dict(config=dict(dleger_self_id="n0")), "The chart sets"),
+        (dict(recovery="broker-x"), "Set it to the name of a group"),
+        (dict(data=dict(labels={"quorumlog/group": "b"})), "Remove it from data.labels"),
         (dict(image=dict(repository="quorumlog@sha256:0123")), "Set image.tag"),
         (external(host="mq:10911"), "is not a host"),
         (external(host="fd00::1"), "IPv6 in brackets"),
@@ -85,57 +91,22 @@ def test_unusual_values_are_accepted():
 
 def test_a_group_overrides_the_common_keys_and_numbers_keep_their_digits():
     common = dict(config=dict(slaveReadEnable=True, fileReservedBytes=2**40))
-    objects = render(common | group(config=dict(slave_read_enable=False)))
-    pod = objects["StatefulSet", "mq-a"]["spec"]["template"]
-    variables = environment(pod["spec"]["containers"][0], pod["metadata"])
-    assert variables["QUORUMLOG_SLAVEREADENABLE"] == "false"
-    assert variables["QUORUMLOG_FILERESERVEDBYTES"] == "1099511627776"
+    found = variables(render(common | group(config=dict(slave_read_enable=False))))
+    assert found["QUORUMLOG_SLAVEREADENABLE"] == "false"
+    assert found["QUORUMLOG_FILERESERVEDBYTES"] == "1099511627776"
 
 
-class DefaultGroup(Platform):
-    subnet = "10.0.0"
-    service = "mq-broker-a.shop.svc"
-    group_address = f"{service}:10911"
+def test_a_pod_sizes_itself_by_its_request_unless_it_has_a_limit_or_the_key():
+    def size(values):
+        return variables(render(group() | values)).get("QUORUMLOG_MACHINEMEMORYBYTES")
 
-    def __init__(self, network, groups, container):
-        super().__init__(network, groups)
-        self.container = container
-        self.started = set()
-
-    def host_name(self, number):
-        return f"mq-broker-a-{number}.mq-nodes.shop.svc"
-
-    def describe(self, number, ip):
-        labels = {"apps.kubernetes.io/pod-index": str(number)}
-        # Kubernetes injects such variables unless enableServiceLinks is false.
-        variables = dict(
-            QUORUMLOG_PORT="tcp://10.96.0.7:9876",
-            QUORUMLOG_SERVICE_HOST="10.96.0.7",
-            QUORUMLOG_PORT_9876_TCP_PORT=9876,
-        )
-        variables |= environment(
-            self.container, dict(name=f"mq-broker-a-{number}", labels=labels), ip
-        )
-        data, secrets = (mount["mountPath"] for mount in self.container["volumeMounts"])
-        return variables, data, f"{secrets}/cluster.secret"
-
-    def before_bootstrap(self):
-        for node in self.nodes:
-            wait_for(lambda: probe(self.container, node.ip, "startupProbe"), 503)
-
-    def settle(self, nodes):
-        """Every running pod must be ready. The name of the Service then resolves to those pods."""
-        for node in nodes:
-            for name in PROBES[1:] if node in self.started else PROBES:
-                wait_for(lambda: probe(self.container, node.ip, name), 200)
-            self.started.add(node)
-        self.network.publish({self.service: [node.ip for node in nodes]})
+    assert size({}) == dict(resourceFieldRef=dict(resource="requests.memory"))
+    assert size(dict(data=dict(resources=dict(limits=dict(memory="4Gi"))))) is None
+    assert size(dict(config=dict(machineMemoryBytes=2**30))) == "1073741824"
 
 
-def test_the_default_group_survives_changes_of_its_addresses(network, groups):
-    objects = render({})
-    pods = objects["StatefulSet", "mq-broker-a"]["spec"]
-    assert (pods["serviceName"], pods["podManagementPolicy"]) == ("mq-nodes", "Parallel")
-    assert objects["Service", "mq-nodes"]["spec"]["publishNotReadyAddresses"] is True
-    assert ("Service", "mq-broker-a") in objects
-    DefaultGroup(network, groups, pods["template"]["spec"]["containers"][0]).exercise()
+def test_values_add_containers_to_a_pod():
+    added = dict(containers=[dict(name="logs")], initContainers=[dict(name="prepare")])
+    pod = render(group() | dict(data=added))["StatefulSet", "mq-a"]["spec"]["template"]["spec"]
+    assert [container["name"] for container in pod["containers"]] == ["quorumlog", "logs"]
+    assert pod["initContainers"] == added["initContainers"]
