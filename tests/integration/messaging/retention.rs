@@ -186,6 +186,9 @@ async fn a_protected_group_holds_only_its_own_unread_messages_also_in_a_recreate
         let report = group_report_of(&to).await;
         let mut warnings = report.reports().flat_map(|node| &node.warnings);
         assert!(warnings.any(|text| text.contains("unread messages of kept")));
+        let progress = Frame::request(208).with("consumerGroup", "kept");
+        let progress = to.request(progress).await.unwrap().body;
+        assert!(String::from_utf8_lossy(&progress).contains(r#""topic":"t""#));
         let start = to.consumer_offset("kept", "t", 0).await.unwrap();
         assert_eq!(start, Some(offset));
 

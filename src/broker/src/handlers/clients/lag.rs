@@ -7,9 +7,12 @@ use super::Clients;
 
 impl Clients {
     /// Returns a group's lag in every queue of the topics in which it has an offset or a
-    /// subscription, sorted by topic and queue.
+    /// subscription, or keeps unread messages. The queues are sorted by topic and queue.
     pub(crate) fn lag_of(&self, group: &str) -> Vec<QueueLag> {
         let mut topics = self.store.topics_of(group);
+        if let Some(config) = self.store.group(group) {
+            topics.extend(config.kept_topics().map(String::from));
+        }
         // Broadcasting consumers store their offsets locally, so their lag is unknown.
         let connected = self.registry.consumer(group);
         if let Some(connected) =
