@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use quorumlog_broker::tls::Acceptor;
 use quorumlog_broker::tls::issuer::certificate_hosts;
 use quorumlog_config::{IdentityFiles, KeyError, SecurityConfig, check_public_key};
+use ring::hmac;
 
 use super::backup::{RESTIC_ENVIRONMENT, RESTIC_PASSWORD};
 use super::description::{self, Description};
@@ -153,7 +154,14 @@ impl Folder {
             .flat_map(|node| &node.base)
             .map(|base| self.text(base));
         let texts = bases.chain([description.as_str()]).chain(self.version());
-        texts.fold(0, |sum, text| crc32c::crc32c_append(sum, text.as_bytes()))
+        let public = texts.fold(0, |sum, text| crc32c::crc32c_append(sum, text.as_bytes()));
+        // The digest goes into Git, so it must not help to guess a secret.
+        let key = self.text("node/cluster.secret").as_bytes();
+        let key = hmac::Key::new(hmac::HMAC_SHA256, key);
+        let secrets =
+            [SECRET_KEYS, RESTIC_PASSWORD, RESTIC_ENVIRONMENT].map(|name| self.text(name));
+        let signature = hmac::sign(&key, secrets.join("\0").as_bytes());
+        crc32c::crc32c_append(public, signature.as_ref())
     }
 
     /// Returns the description with another revision, and without its comments and layout.

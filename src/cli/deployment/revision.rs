@@ -18,7 +18,7 @@ const KEY: &str = "revision:";
 pub(super) struct Revision {
     /// Grows by one with each change of the digest.
     pub number: u32,
-    /// The checksum of the description, its base files and the version of its package.
+    /// The checksum of the description, its base files, its secrets and the version of its package.
     pub digest: u32,
 }
 

@@ -52,8 +52,8 @@ pub(super) enum ApplyError {
     #[error(
         "cluster.yaml has not seen the revision {latest} of the hosts, and could undo its changes. \
          Get the current file from Git or from the other admin, or with `ssh {host} sudo cat \
-         /etc/quorumlog/installed/cluster.yaml`. After you have merged it, or to undo it on \
-         purpose, set `revision: {latest}`"
+         /etc/quorumlog/installed/cluster.yaml`. Also compare secrets.conf and restic/. After \
+         you have merged the changes, or to undo them on purpose, set `revision: {latest}`"
     )]
     Outdated { host: String, latest: Revision },
     #[error(

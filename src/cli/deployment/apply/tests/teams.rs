@@ -29,6 +29,18 @@ fn an_outdated_description_changes_nothing_whatever_the_flags() {
 }
 
 #[test]
+fn an_outdated_copy_does_not_undo_a_secret_key() {
+    let mut site = Site::running();
+    let yesterday = site.workspace.read(FILE);
+    let secrets = site.workspace.path("secrets.conf");
+    std::fs::write(&secrets, "maxMessageSize=8000000\n").unwrap();
+    site.apply("").unwrap();
+    std::fs::remove_file(secrets).unwrap();
+    std::fs::write(site.workspace.path(FILE), yesterday).unwrap();
+    site.assert_refused("", "compare secrets.conf");
+}
+
+#[test]
 fn an_edit_that_was_shared_before_its_run_is_not_outdated() {
     let mut site = Site::running();
     site.set(KEY);
