@@ -194,6 +194,38 @@ def test_the_other_remedies(network, image):
     site.check_ledger()
 
 
+def test_the_remedies_of_a_restore(network, image):
+    site = Night(network, COPIES)
+    wait_until(site.send)
+    for _ in range(2):
+        site.back_up()
+    backups = sorted(site.storage.glob("*/backup-*"))
+    [segment] = [path for path in backups[-1].glob("log/*.seg") if b"order-" in path.read_bytes()]
+    segment.write_bytes(segment.read_bytes().replace(b"order-", b"broken"))
+    listing = site.command("restore prod --discard", fails="--backup").string
+    for host in site.hosts:
+        host.run(f"cd {DATA}; rm -rf store; mv store.before-restore-* store")
+    site.deploy()
+    site.check_ledger()
+
+    # The ledger has a message that this backup lacks.
+    site.ledger = Ledger()
+    skipped = site.hosts[2]
+    skipped.run("systemctl stop quorumlog")
+    site.hosts[1].run("systemctl stop quorumlog-backup")
+    backups = sorted(site.storage.glob("*/backup-*"))
+    oldest = matches(listing, r"backup\(s\)\s+(\S+Z)")[1]
+    site.command(f"restore prod --discard --backup {oldest} --skip {skipped.ip}")
+    wait_until(site.send)
+    skipped.run("systemctl start quorumlog || true")
+    patiently(lambda: skipped.run(f"test -e {DATA}/store/fenced"))
+    remedy = site.deploy(fails="`(ssh .*?)`, and pass (--replace [\\d.]+)")
+    shell(remedy[1])
+    site.deploy(remedy[2])
+    site.check_ledger()
+    assert sorted(site.storage.glob("*/backup-*")) == backups
+
+
 def revised(package, out):
     """Returns a copy of a package with the Debian revision 2."""
     shell(

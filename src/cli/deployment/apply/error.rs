@@ -131,6 +131,11 @@ pub(super) enum ApplyError {
     )]
     FormerMember { host: String, id: String },
     #[error(
+        "{0} has data from before a restore or a recovery, and cannot rejoin. Run `ssh {0} sudo mv \
+         -T /var/lib/quorumlog/store /var/lib/quorumlog/store.fenced`, and pass --replace {0}"
+    )]
+    Fenced(String),
+    #[error(
         "{group} rejects the admin: {cause}\nIf the password has changed, write it into the \
          folder's client.conf. Otherwise check adminWhitelist"
     )]
@@ -240,8 +245,9 @@ pub(super) enum RestoreError {
     #[error("{0} is restoring a backup. Repeat `quorumlog restore`, which then starts the group")]
     Running(String),
     #[error(
-        "the restore on {host} has failed:\n{log}\nAll nodes stay stopped. Correct the cause, and \
-         repeat the command. The earlier data is in /var/lib/quorumlog/store.before-restore-*"
+        "the restore on {host} has failed:\n{log}\nAll nodes stay stopped. Correct the cause and \
+         repeat the command, or choose another backup with --backup. To return to the earlier \
+         data, see docs/guides/changes.md#restore-a-backup"
     )]
     Failed { host: String, log: String },
 }

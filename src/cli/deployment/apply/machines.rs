@@ -61,6 +61,8 @@ pub(super) enum Fact {
     /// The node has a data directory, which may still be empty.
     HasStore,
     HasData,
+    /// The node has learned that a recovery has replaced its group, and no longer starts.
+    IsFenced,
     HoldsAddress,
     /// The package is on hold, so apt would refuse another version.
     HoldsPackage,

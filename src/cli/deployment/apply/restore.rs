@@ -38,6 +38,9 @@ pub(crate) struct RestoreArgs {
     /// Confirm that the group gives up its present data. The directories are renamed
     #[arg(long)]
     discard: bool,
+    /// Confirm keys by which a group deletes messages earlier, even unread messages
+    #[arg(long)]
+    allow_deletion: bool,
     /// Issue and install a new certificate; no node restarts
     #[arg(long)]
     pub(super) renew_certificate: bool,
@@ -92,6 +95,7 @@ pub(super) fn restore(
         groups: Vec::from_iter(args.broker_name.clone()),
         skip: args.skip.clone(),
         overwrite: args.overwrite,
+        allow_deletion: args.allow_deletion,
         ..Decisions::default()
     };
     let (surveys, plan) = prepare(args, &decisions, folder, machines)

@@ -89,6 +89,9 @@ pub(super) fn check_files(survey: &Survey, decisions: &Decisions) -> Result<(), 
             let host = node.host.clone();
             return Err(ApplyError::FormerMember { host, id });
         }
+        if host.has(Fact::IsFenced) && observed.report.is_some() {
+            return Err(ApplyError::Fenced(node.host.clone()));
+        }
         // Before the first start, every mistake can still be corrected.
         if host.has(Fact::HasStore) && has_formed(survey) && !is_offline(survey, decisions) {
             check_fixed(node, host, files)?;

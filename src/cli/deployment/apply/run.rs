@@ -135,7 +135,7 @@ fn conclude(
     }
     for node in surveys.iter().flat_map(|survey| &survey.wanted.skipped) {
         machines.show(&format!(
-            "{node} was left out. When that machine returns, repeat the command without --skip"
+            "{node} was left out. When that machine returns, run `quorumlog apply` without --skip"
         ));
     }
     Ok(())

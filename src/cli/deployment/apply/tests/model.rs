@@ -158,7 +158,11 @@ impl Model {
     }
 
     fn restore(&mut self, name: &str, begun: &str) {
-        assert!(!self.hosts.values().any(|host| host.has(Fact::HasStore)));
+        let mut alive = self
+            .hosts
+            .iter()
+            .filter(|(name, _)| !self.dead.contains(*name));
+        assert!(!alive.any(|(_, host)| host.has(Fact::HasStore)));
         self.groups.clear();
         self.restored.push(begun.into());
         if !self.fails_to_restore {
@@ -263,8 +267,9 @@ impl Model {
 
     fn leader<'a>(&self, group: &'a Group) -> Option<&'a String> {
         let running = self.running(group);
-        // A new group forms only when all its nodes have run.
-        let has_formed = group.has_prometheus || running.len() == group.voters.len();
+        // A new group forms only when all its nodes have run, unless it was restored.
+        let has_data = group.has_prometheus || !self.restored.is_empty();
+        let has_formed = has_data || running.len() == group.voters.len();
         let has_majority = running.len() > group.voters.len() / 2;
         let candidates = running.into_iter().filter(|_| has_formed && has_majority);
         candidates.min_by_key(|name| {

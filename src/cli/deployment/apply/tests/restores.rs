@@ -4,6 +4,7 @@ use clap::Parser;
 
 use super::model::Model;
 use super::{NONE, Site};
+use crate::deployment::apply::machines::Fact;
 use crate::deployment::apply::restore::{RestoreArgs, restore};
 use crate::deployment::folder::Folder;
 
@@ -100,4 +101,23 @@ fn no_run_starts_the_group_after_a_failed_restore() {
     site.model.fails_to_restore = false;
     site.restore("").unwrap();
     site.assert_done();
+}
+
+#[test]
+fn a_restore_confirms_earlier_deletion_as_apply_does() {
+    let mut site = Site::with_backups();
+    site.set("fileReservedTime: 1");
+    site.assert_restore_refused("--discard", "--allow-deletion");
+    site.restore("--discard --allow-deletion").unwrap();
+}
+
+#[test]
+fn a_host_that_a_restore_has_skipped_returns_without_a_second_restore() {
+    let mut site = Site::with_backups();
+    site.model.lose("10.9.0.3");
+    site.restore("--discard --skip 10.9.0.3").unwrap();
+    assert!(site.model.output.contains("run `quorumlog apply`"));
+    site.model.dead.clear();
+    site.model.host("10.9.0.3").facts.insert(Fact::IsFenced);
+    site.assert_refused("", "store.fenced`, and pass --replace 10.9.0.3");
 }
