@@ -366,6 +366,8 @@ registry! {
     LateVoterMissing = "late-voter-missing";
     /// A follower campaigns after the leader's disconnect although an election has begun.
     ElectionRestarted = "election-restarted";
+    /// Two nodes whose pre-votes cross both start an election.
+    CrossingPreVotesSucceed = "crossing-pre-votes-succeed";
     /// An orderly consumer is forced to rebalance after a reconnection.
     OrderlyForced = "orderly-forced";
     /// A consumer is forced to rebalance although a queue of its group has no offset.

@@ -142,8 +142,15 @@ impl Inbound for RaftInbound {
         if let Err(why) = self.election.check_pre_vote(&request) {
             return InboundError::from(why).response();
         }
-        let raft = self.raft.clone();
-        Box::pin(async move { Ok(raft.pre_vote(request).await?) })
+        let (raft, election) = (self.raft.clone(), self.election.clone());
+        Box::pin(async move {
+            let candidate = request.vote.leader_id.voted_for;
+            let response = raft.pre_vote(request).await?;
+            if response.vote_granted {
+                election.record_support(candidate);
+            }
+            Ok(response)
+        })
     }
 
     fn append(&self, request: AppendEntriesRequest) -> Response<StreamAppendResult> {

@@ -255,13 +255,14 @@ async fn start_core(
     ));
     let catch_up = Arc::new(CatchUp::new(log.clone(), config.catch_up_rate));
     let voted = log.clone();
-    let observer = election.clone();
+    let (observer, supporter) = (election.clone(), election.clone());
     let network = Network {
         catch_up: catch_up.clone(),
         is_master_slave: store.is_master_slave,
         timeout: config.timers.election_max,
         links: links.clone(),
         may_campaign: Arc::new(move |request| Ok(observer.check_vote(request)?)),
+        has_yielded: Arc::new(move |since| supporter.has_yielded(since)),
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
     };
     let raft = RaftNode::new(config.node, settings, network, store, recovered.machine);

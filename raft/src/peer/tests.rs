@@ -226,6 +226,7 @@ async fn pair_with_spare_at(address: &'static str) -> Pair {
         network: Network {
             timeout: Duration::from_millis(300),
             may_campaign: Arc::new(|_| Ok(())),
+            has_yielded: Arc::new(|_| false),
             catch_up: Arc::new(super::CatchUp::new(log, 1 << 20)),
             links,
             is_master_slave: false,

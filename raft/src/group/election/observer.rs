@@ -15,6 +15,7 @@ use crate::group::leadership::contact::LeaderContact;
 use crate::group::membership::lost_data::LostDataGuard;
 use crate::log::Log;
 use crate::peer::{Links, PeerStatus};
+use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{VoteRequest, entry_id};
 use crate::storage::forced_vote::is_forced;
 use crate::types::{NodeId, NodeName, View};
@@ -30,6 +31,8 @@ struct Events {
     campaigned: Option<Instant>,
     election: Option<Instant>,
     resigned: Option<Instant>,
+    /// The latest pre-vote that this node has granted to a node with a lower id.
+    yielded: Option<Instant>,
 }
 
 /// The source of a node's [`Facts`]. No method does I/O.
@@ -120,6 +123,19 @@ impl Observer {
 
     pub fn check_pre_vote(&self, request: &VoteRequest) -> Result<(), Objection> {
         self.facts().may_support(pre_candidate(request))
+    }
+
+    /// Records that this node has granted a pre-vote to `candidate`.
+    pub fn record_support(&self, candidate: NodeId) {
+        if candidate < self.config.node && !sabotage::on(Sabotage::CrossingPreVotesSucceed) {
+            self.events.lock().yielded = Some(Instant::now());
+        }
+    }
+
+    /// Returns whether a pre-vote that this node began at `since` has crossed that of a node with
+    /// a lower id, whose log is at least as recent. Only that node then starts an election.
+    pub fn has_yielded(&self, since: Instant) -> bool {
+        self.events.lock().yielded.is_some_and(|at| at >= since)
     }
 
     /// Checks that this node may take part in a transfer of the leadership.

@@ -37,6 +37,7 @@ pub(crate) struct Network {
     pub links: Links,
     pub saved_term: SavedTerm,
     pub may_campaign: MayCampaign,
+    pub has_yielded: HasYielded,
     pub catch_up: Arc<CatchUp>,
     /// Whether the node runs as a master or a slave.
     pub is_master_slave: bool,
@@ -50,6 +51,9 @@ pub(crate) type SavedTerm = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// Checks that this node may send a request for a vote or a pre-vote.
 pub(crate) type MayCampaign = Arc<dyn Fn(&VoteRequest) -> Result<(), BoxError> + Send + Sync>;
+
+/// Returns whether this node has, since the given time, supported a candidate that precedes it.
+pub(crate) type HasYielded = Arc<dyn Fn(Instant) -> bool + Send + Sync>;
 
 /// The kind of traffic that a client carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +71,7 @@ pub(crate) struct Client {
     catch_up: Arc<CatchUp>,
     saved_term: SavedTerm,
     may_campaign: MayCampaign,
+    has_yielded: HasYielded,
     is_master_slave: bool,
     timeout: Duration,
 }
@@ -85,6 +90,7 @@ impl Network {
             catch_up: self.catch_up.clone(),
             saved_term: self.saved_term.clone(),
             may_campaign: self.may_campaign.clone(),
+            has_yielded: self.has_yielded.clone(),
             is_master_slave: self.is_master_slave,
             timeout: self.timeout,
         }
@@ -311,7 +317,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> RpcResult<VoteResponse> {
         self.check_campaign(&request)?;
         let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
-        self.ask(Kind::PreVote, head, decode).await
+        let begun = Instant::now();
+        let response = self.ask(Kind::PreVote, head, decode).await?;
+        // If both of two crossing pre-votes succeeded, the candidates would split the vote.
+        if response.vote_granted && (self.has_yielded)(begun) {
+            return Err(unreachable("this node yields to another candidate"));
+        }
+        Ok(response)
     }
 
     async fn full_snapshot(
