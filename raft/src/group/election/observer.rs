@@ -15,7 +15,6 @@ use crate::group::leadership::contact::LeaderContact;
 use crate::group::membership::lost_data::LostDataGuard;
 use crate::log::Log;
 use crate::peer::{Links, PeerStatus};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{VoteRequest, entry_id};
 use crate::storage::forced_vote::is_forced;
 use crate::types::{NodeId, NodeName, View};
@@ -31,8 +30,8 @@ struct Events {
     campaigned: Option<Instant>,
     election: Option<Instant>,
     resigned: Option<Instant>,
-    /// The latest pre-vote that this node has granted to a node with a lower id.
-    yielded: Option<Instant>,
+    /// The latest pre-vote that this node has granted to each node.
+    supported: BTreeMap<NodeId, Instant>,
 }
 
 /// The source of a node's [`Facts`]. No method does I/O.
@@ -91,6 +90,7 @@ impl Observer {
         let configured = self.links.configured();
         let others = configured.keys().filter(|node| **node != view.node);
         let since = |event: Option<Instant>| event.map_or(Duration::MAX, |at| at.elapsed());
+        let supported = events.supported.iter();
         Facts {
             peers: others.map(|node| (*node, recent(node))).collect(),
             view,
@@ -106,6 +106,7 @@ impl Observer {
             since_campaign: since(events.campaigned),
             since_election: since(events.election),
             since_resignation: since(events.resigned),
+            since_support: supported.map(|(node, at)| (*node, at.elapsed())).collect(),
         }
     }
 
@@ -127,15 +128,13 @@ impl Observer {
 
     /// Records that this node has granted a pre-vote to `candidate`.
     pub fn record_support(&self, candidate: NodeId) {
-        if candidate < self.config.node && !sabotage::on(Sabotage::CrossingPreVotesSucceed) {
-            self.events.lock().yielded = Some(Instant::now());
-        }
+        let mut events = self.events.lock();
+        events.supported.insert(candidate, Instant::now());
     }
 
-    /// Returns whether a pre-vote that this node began at `since` has crossed that of a node with
-    /// a lower id, whose log is at least as recent. Only that node then starts an election.
+    /// Returns whether this node abandons the pre-vote that it began at `since`.
     pub fn has_yielded(&self, since: Instant) -> bool {
-        self.events.lock().yielded.is_some_and(|at| at >= since)
+        self.facts().yields(since.elapsed())
     }
 
     /// Checks that this node may take part in a transfer of the leadership.

@@ -56,6 +56,8 @@ pub(crate) struct Facts {
     pub since_election: Duration,
     /// The time since this witness resigned for lack of progress.
     pub since_resignation: Duration,
+    /// The time since this node last granted a pre-vote to each node.
+    pub since_support: BTreeMap<NodeId, Duration>,
 }
 
 /// The state of the protocol in `lost_tail`.
@@ -133,6 +135,15 @@ impl Facts {
         }
         let early = self.delay_after_disconnect();
         Ok(early.map_or(Campaign::OnTimeout, Campaign::After))
+    }
+
+    /// Decides whether this node abandons its pre-vote, which began `since_pre_vote` ago. If both
+    /// of two crossing pre-votes succeeded, the candidates would split the vote. The candidate with
+    /// the higher id therefore yields. Its grant shows that the other log is at least as recent.
+    pub fn yields(&self, since_pre_vote: Duration) -> bool {
+        let mut lower = self.since_support.range(..self.view.node);
+        lower.any(|(_, since)| *since <= since_pre_vote)
+            && !sabotage::on(Sabotage::CrossingPreVotesSucceed)
     }
 
     /// Returns this node as the candidate of a pre-vote.

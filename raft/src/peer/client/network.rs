@@ -52,7 +52,7 @@ pub(crate) type SavedTerm = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// Checks that this node may send a request for a vote or a pre-vote.
 pub(crate) type MayCampaign = Arc<dyn Fn(&VoteRequest) -> Result<(), BoxError> + Send + Sync>;
 
-/// Returns whether this node has, since the given time, supported a candidate that precedes it.
+/// Returns whether this node abandons the pre-vote that it began at the given time.
 pub(crate) type HasYielded = Arc<dyn Fn(Instant) -> bool + Send + Sync>;
 
 /// The kind of traffic that a client carries.
@@ -319,7 +319,6 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let (head, decode) = (codec::encode_vote(&request), codec::decode_vote_answer);
         let begun = Instant::now();
         let response = self.ask(Kind::PreVote, head, decode).await?;
-        // If both of two crossing pre-votes succeeded, the candidates would split the vote.
         if response.vote_granted && (self.has_yielded)(begun) {
             return Err(unreachable("this node yields to another candidate"));
         }

@@ -45,6 +45,7 @@ fn facts(words: &str) -> Facts {
         since_campaign: since("campaigned", 10),
         since_election: since("voted", 10),
         since_resignation: since("resigned", 2000),
+        since_support: BTreeMap::new(),
     }
 }
 
@@ -146,6 +147,18 @@ fn the_data_voters_take_turns_after_a_disconnect() {
             ..facts.view
         };
         assert_eq!(facts.next_campaign(), Ok(expected), "{:?}", facts.view);
+    }
+}
+
+#[test]
+fn a_candidate_yields_only_to_a_lower_id_that_it_has_supported_during_its_pre_vote() {
+    for (supported, since_ms, yields) in
+        [(1, 10, true), (1, 50, true), (1, 51, false), (3, 10, false)]
+    {
+        let mut facts = facts("");
+        facts.view.node = 2;
+        facts.since_support.insert(supported, ms(since_ms));
+        assert_eq!(facts.yields(ms(50)), yields, "{supported} {since_ms}");
     }
 }
 
