@@ -49,22 +49,15 @@ pub(super) fn remove(files: &dyn Files, path: &Path, is_gradual: bool) -> io::Re
     // The length would overstate a sparse or compressed file. `st_blocks` counts 512 bytes.
     let allocated = path.symlink_metadata()?.blocks() * 512;
     let file = is_gradual.then(|| OpenOptions::new().read(true).write(true).open(path));
-    let mut returned = gain(
-        |dir| files.free_bytes(dir),
-        path,
-        || std::fs::remove_file(path),
-    )?;
+    let free_bytes = |dir: &Path| files.free_bytes(dir);
+    let mut returned = gain(free_bytes, path, || std::fs::remove_file(path))?;
     if let Some(Ok(file)) = file {
         // After an error, closing the file frees the rest.
         returned += shrink(files, &file, path).unwrap_or(0);
-        returned += gain(
-            |dir| files.free_bytes(dir),
-            path,
-            || {
-                drop(file);
-                Ok(())
-            },
-        )?;
+        returned += gain(free_bytes, path, || {
+            drop(file);
+            Ok(())
+        })?;
     }
     Ok(Freed {
         allocated,

@@ -103,9 +103,7 @@ impl NameServer for Naming {
     }
 
     fn is_warm(&self) -> bool {
-        // A node that registers nowhere is not part of a larger cluster.
-        self.config.name_servers.is_empty()
-            || self.config.is_remote()
+        !super::state::is_in_cluster(&self.config)
             || (self.started.elapsed() >= WARM_UP && !self.lacks_groups.load(Ordering::Relaxed))
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use quorumlog_api::{GroupLayout, GrpcAddresses};
+use quorumlog_config::Config;
 use tokio::time::Instant;
 
 use super::registry::Registry;
@@ -27,12 +28,16 @@ pub(crate) struct Naming {
 
 impl_feature!(Naming);
 
+/// Returns whether other broker groups may share the node's name servers.
+pub(super) fn is_in_cluster(config: &Config) -> bool {
+    !config.name_servers.is_empty() && !config.is_remote()
+}
+
 impl Naming {
     pub fn new(context: Arc<Context>) -> Self {
         let config = &context.config;
-        let is_in_cluster = !config.name_servers.is_empty() && !config.is_remote();
         Naming {
-            lacks_groups: AtomicBool::new(is_in_cluster && config.namesrv_port != 0),
+            lacks_groups: AtomicBool::new(is_in_cluster(config) && config.namesrv_port != 0),
             brokers: Mutex::default(),
             grpc_addresses: Mutex::default(),
             remote_layouts: Mutex::default(),

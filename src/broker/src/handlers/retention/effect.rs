@@ -9,7 +9,8 @@
 //! background, so a rise of the free space within [`RETURN_WAIT`] still counts. After that time,
 //! another deletion is tried if a part of all missing space returns, or after a pause that grows
 //! exponentially. Both conditions get harder with each futile deletion, so the attempts cannot
-//! drain the log. Only a deletion above the threshold lengthens the pause. A file keeps the shortfall across restarts.
+//! drain the log. Only a deletion above the threshold lengthens the pause. A file keeps the
+//! shortfall across restarts.
 
 use std::io;
 use std::path::Path;
