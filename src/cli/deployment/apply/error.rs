@@ -118,6 +118,11 @@ pub(super) enum ApplyError {
     )]
     EndsProtection(String),
     #[error(
+        "with version {0}, every backup to a repository would fail. Replace `repository` by \
+         `directory` in cluster.yaml, for full copies"
+    )]
+    EndsBackups(String),
+    #[error(
         "the id of {0} belongs or belonged to another machine. Give the new machine an unused id"
     )]
     ReusedId(String),

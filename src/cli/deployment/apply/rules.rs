@@ -133,14 +133,19 @@ pub(super) fn check_package(survey: &Survey, package: &Package) -> Result<(), Ap
     }
     let members = survey.observed.report.iter().flat_map(|of| &of.members);
     let mut reports = members.flat_map(|member| &member.report);
-    if keeps_only_the_log(&package.version) && reports.any(|node| node.protection.groups > 0) {
+    let is_old = precedes_1_2(&package.version);
+    if is_old && reports.any(|node| node.protection.groups > 0) {
         return Err(ApplyError::EndsProtection(package.version.clone()));
+    }
+    let backup = survey.wanted.group.description.backup.as_ref();
+    if is_old && backup.is_some_and(|backup| backup.repository.is_some()) {
+        return Err(ApplyError::EndsBackups(package.version.clone()));
     }
     Ok(())
 }
 
-/// Returns whether a version knows neither protected groups nor kept dead letters.
-fn keeps_only_the_log(version: &str) -> bool {
+/// Returns whether a version lacks protected groups, kept dead letters and linked backups.
+fn precedes_1_2(version: &str) -> bool {
     let version = program_version(version);
     ["1.0.", "1.1."].iter().any(|old| version.starts_with(old))
 }
@@ -154,7 +159,7 @@ pub(super) fn deleting_keys(survey: &Survey, package: Option<&str>) -> Vec<&'sta
     };
     let mut hosts = survey.observed.hosts.values();
     let installs = hosts.any(|host| host.package.as_deref() != package);
-    if installs && package.is_some_and(keeps_only_the_log) {
+    if installs && package.is_some_and(precedes_1_2) {
         wanted.dead_letters = 0;
     }
     retention::tightened(present, &wanted)

@@ -86,3 +86,17 @@ fn a_return_to_a_version_without_kept_dead_letters_needs_the_flag() {
     site.apply("--allow-deletion").unwrap();
     site.assert_done();
 }
+
+#[test]
+fn a_return_to_a_version_without_linked_backups_needs_full_copies() {
+    let mut site = Site::running();
+    std::fs::create_dir(site.workspace.path("restic")).unwrap();
+    std::fs::write(site.workspace.path("restic/password"), "password").unwrap();
+    site.edit("  nodes:", "  backup: {node: n0, repository: /b}\n  nodes:");
+    site.apply("").unwrap();
+    site.model.package = Some("1.1.0".into());
+    site.assert_refused("", "Replace `repository` by `directory`");
+    site.edit("repository:", "directory:");
+    site.apply("").unwrap();
+    site.assert_done();
+}
