@@ -116,6 +116,7 @@ guard:
   labels: {}
   annotations: {}
   nodeSelector: {}
+  # An empty list selects the tolerations of the data nodes.
   tolerations: []
   priorityClassName: ""
 

@@ -1,6 +1,7 @@
 {{- range $group := include "quorumlog.groups" . | fromJsonArray }}
 {{- if gt (int .voters) 1 }}
-{{- $guard := dict "root" $ "group" $group "role" "guard" "pods" $.Values.guard }}
+{{- $pods := merge (deepCopy $.Values.guard) (pick $.Values.data "tolerations") }}
+{{- $guard := dict "root" $ "group" $group "role" "guard" "pods" $pods }}
 ---
 # The budget counts the data nodes, the witness and the guard, and spares one of them.
 apiVersion: policy/v1

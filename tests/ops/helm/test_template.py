@@ -110,3 +110,11 @@ def test_values_add_containers_to_a_pod():
     pod = render(group() | dict(data=added))["StatefulSet", "mq-a"]["spec"]["template"]["spec"]
     assert [container["name"] for container in pod["containers"]] == ["quorumlog", "logs"]
     assert pod["initContainers"] == added["initContainers"]
+
+
+@pytest.mark.parametrize("own", [[], [dict(key="tools")]])
+def test_the_guard_can_run_wherever_the_data_nodes_can(own):
+    shared = [dict(key="brokers")]
+    values = group() | dict(data=dict(tolerations=shared), guard=dict(tolerations=own))
+    pod = render(values)["Deployment", "mq-a-guard"]["spec"]["template"]["spec"]
+    assert pod["tolerations"] == (own or shared)
