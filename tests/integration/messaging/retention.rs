@@ -155,8 +155,8 @@ async fn one_large_timer_among_small_timers_does_not_stop_retention() {
     assert_eq!(send(&to, timer(1)).await.code, 0);
 }
 
-async fn protect(to: &Connection, topics: &str, broadcasts: bool) -> Frame {
-    let settings = json!({"groupName": "kept", "consumeBroadcastEnable": broadcasts,
+pub async fn protect(to: &Connection, group: &str, topics: &str, broadcasts: bool) -> Frame {
+    let settings = json!({"groupName": group, "consumeBroadcastEnable": broadcasts,
         "attributes": {"+keep.unread": topics}});
     let update = Frame::request(200).with_body(settings.to_string());
     to.request(update).await.unwrap()
@@ -166,12 +166,12 @@ async fn protect(to: &Connection, topics: &str, broadcasts: bool) -> Frame {
 async fn a_protected_group_holds_only_its_own_unread_messages_also_in_a_recreated_topic() {
     let cluster = Setup::default().with_all(&KEYS).start("t", 1).await;
     let to = cluster.connect_follower().await;
-    let refused = protect(&to, "t", true).await;
+    let refused = protect(&to, "kept", "t", true).await;
     assert!(
         refused.remark_text().contains("broadcasting"),
         "{refused:?}"
     );
-    assert_eq!(protect(&to, "t;absent", false).await.code, 0);
+    assert_eq!(protect(&to, "kept", "t;absent", false).await.code, 0);
     create_topic(&to, "other").await;
     for key in ["first", "recreated"] {
         put(&to, &Message::new("other", 0, key, "body")).await;

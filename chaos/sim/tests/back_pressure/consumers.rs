@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use quorumlog_chaos::requests::Subject;
 use quorumlog_drills::wire::Pull;
 use quorumlog_protocol::message::split_records;
-use quorumlog_sim::host::tcp::Interface;
+use quorumlog_sim::host::tcp::{Interface, Zones};
 
+use super::distance::{start_in, wide_zones};
 use super::*;
 
 const MIB: usize = 1 << 20;
@@ -242,6 +243,39 @@ fn a_prompt_consumer_does_not_wait_for_slow_consumers_at_a_follower() {
 #[test]
 fn a_prompt_consumer_of_large_responses_does_not_wait_for_slow_consumers() {
     pull_beside_slow_consumers(LEADER, 60, 525, MIB);
+}
+
+/// The consumers of a follower receive their messages over the leader's link of 100 Mbit/s.
+#[test]
+fn slow_consumers_at_both_followers_fail_no_send_in_a_failover_between_zones() {
+    for round_trip_ms in [2, 20, 50] {
+        let mut group = start_in(Zones {
+            bytes_per_ms: 12_500,
+            queue_ms: 50,
+            ..wide_zones(round_trip_ms)
+        });
+        write(&mut group, Topic::new("large", 1).request());
+        let message = Message::new("large", 0, "key", vec![0; 255 << 10]);
+        write(&mut group, send_request(&message));
+        let nodes = [FOLLOWER, OTHER_FOLLOWER];
+        let slow = (1..=10).map(|client| {
+            group.run_for(7);
+            read_slowly(&mut group, nodes[usize::from(client % 2)], client, 525)
+        });
+        let slow: Vec<_> = slow.collect();
+        let sends = nodes.map(|node| paced(&mut group, node, 400, 20, |_| send(1 << 10)));
+        group.run_for(3000);
+        group.kill(LEADER);
+        group.run_for(2000);
+        let before: Vec<_> = slow.iter().map(|received| received.get()).collect();
+        for sends in sends {
+            group.join(&sends).assert_acknowledged_within(1500);
+        }
+        for (received, before) in slow.iter().zip(before) {
+            let bytes = received.get() - before;
+            assert!(bytes > MIB, "{bytes} bytes at {round_trip_ms} ms");
+        }
+    }
 }
 
 #[test]

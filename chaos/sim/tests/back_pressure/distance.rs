@@ -7,7 +7,7 @@ use super::*;
 
 const BODY_BYTES: usize = 16 << 10;
 
-fn wide_zones(round_trip_ms: u64) -> Zones {
+pub(super) fn wide_zones(round_trip_ms: u64) -> Zones {
     Zones {
         machines: 3,
         delay_ms: round_trip_ms / 2,
@@ -17,7 +17,7 @@ fn wide_zones(round_trip_ms: u64) -> Zones {
     }
 }
 
-fn start_in(zones: Zones) -> Testbed {
+pub(super) fn start_in(zones: Zones) -> Testbed {
     let mut group = start("");
     let network = group.network();
     network.set_zones(Some(zones));

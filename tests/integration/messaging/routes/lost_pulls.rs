@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::TOPIC;
 use super::several_groups::{create_topic, single, until_routed};
 use crate::common::prelude::*;
+use crate::messaging::retention::{self, displace, protect};
 
 const NOTIFY: i32 = 40;
 const RUNNING_INFO: i32 = 307;
@@ -231,6 +232,52 @@ async fn a_consumer_keeps_its_offset_if_its_topic_is_recreated_between_the_lists
         member.serve(&connection, WOKEN_WITHIN).await;
         assert_eq!(member.resumed_at.get(), Some(1));
     }
+}
+
+/// The group has no offset in the second queue, so it starts there at the first message.
+#[apply(simulated)]
+async fn a_protected_group_keeps_its_backlog_while_a_forced_rebalance_meets_retention() {
+    let setup = Setup::default().with_all(&retention::KEYS);
+    let mut cluster = start(2, setup.with("accessMessageInMemoryMaxRatio", "0")).await;
+    let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    let admin = cluster.connect(followers[1]).await;
+    assert_eq!(protect(&admin, "g", TOPIC, false).await.code, 0);
+    for (queue, key) in [(0, "unread"), (1, "also unread")] {
+        put(&admin, &Message::new(TOPIC, queue, key, "body")).await;
+    }
+    cluster.create_topic("bulk", 1).await;
+    let member = Member::new(0);
+    let _lost = member.start(&cluster, leader).await;
+    cluster.kill(&[leader]);
+    let connection = member.reconnect(&cluster, followers[0]).await;
+    until("the member drops its queue", async || {
+        member.serve(&connection, Duration::from_millis(50)).await;
+        !member.holds_queue.get()
+    })
+    .await;
+
+    // The group has no consumer now, and the log grows far beyond its limit.
+    for number in 0..15 {
+        let key = number.to_string();
+        put(&admin, &Message::new("bulk", 0, &key, vec![7; 300_000])).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    member.serve(&connection, WOKEN_WITHIN).await;
+    assert_eq!(member.resumed_at.get(), Some(1));
+    for (queue, offset) in [(0, 1), (1, 0)] {
+        let start = connection.consumer_offset("g", TOPIC, queue).await;
+        assert_eq!(start.unwrap(), Some(offset));
+        let pulled = connection.pull(&Pull::new("g", TOPIC, queue, offset)).await;
+        assert_eq!(
+            pulled.unwrap().code,
+            0,
+            "queue {queue} lacks its unread message"
+        );
+        let end = connection.max_offset(TOPIC, queue).await.unwrap();
+        let commit = connection.commit_offset("g", TOPIC, queue, end);
+        commit.await.unwrap();
+    }
+    displace(&admin).await;
 }
 
 #[apply(simulated)]
