@@ -15,24 +15,34 @@ from harness.network import GROUP_ADDRESS, GROUP_IP, NODES
 from harness.processes import Server, quorumlog, run, shell
 from harness.waiting import patiently, wait_for_text
 
+NEW_KEYS = (
+    "{deadLetterReservedCount: 9, forceRebalanceOnReconnect: false, learnPeerAddresses: true}"
+)
 SECOND_GROUP = """\
 - name: broker-b
   address: 10.0.0.20
   nodes: {n0: {host: 10.0.0.21}, n1: {host: 10.0.0.22}, n2: {host: 10.0.0.23}}
 """
+# The commands by which a release deploys a group. The folder of 1.0.0 is then converted.
+DEPLOYMENTS = dict(
+    first="quorumlog init first {machines}; first/deploy; cp -a first prod; rm -r first",
+    previous="quorumlog init prod {machines}; prod/deploy",
+)
 
 
 class Changes(Site):
-    """A group that version 1.0.0 has deployed, and a converted copy of its folder."""
+    """A group that an earlier release has deployed, and its folder."""
 
-    def __init__(self, network, options):
-        assert options.older, "name version 1.0.0 with --older"
-        super().__init__(network, images.package(options.older, network.out, images.FIRST_RELEASE))
-        self.packages = [self.package, images.package(options.binary, self.out)]
-        self.execute(f"""PATH={self.package.with_suffix("")}/bin:$PATH
-                         quorumlog init first {" ".join(NODES)} --group-address {GROUP_IP}
-                         first/deploy; cp -a first prod; rm -r first""")
-        self.execute("quorumlog apply prod --convert")
+    def __init__(self, network, options, release):
+        assert options.older, f"name the {release} release with --older"
+        older = images.package(options.older, network.out, images.RELEASES[release])
+        super().__init__(network, older)
+        self.packages = [older, images.package(options.binary, self.out)]
+        machines = f"{' '.join(NODES)} --group-address {GROUP_IP}"
+        commands = DEPLOYMENTS[release].format(machines=machines)
+        self.execute(f"PATH={older.with_suffix('')}/bin:$PATH; {commands}")
+        if release == "first":
+            self.execute("quorumlog apply prod --convert")
         self.description = self.out / "prod/cluster.yaml"
         self.edit("groups:", "keys: {}\npackage: quorumlog.deb\ngroups:")
         self.log_in()
@@ -81,11 +91,11 @@ class Changes(Site):
         assert {host: host.starts("quorumlog") for host in starts} == starts
         assert "nothing to change" in self.deploy()
 
-    def install(self, package):
+    def install(self, package, options=""):
         self.package = package
         shutil.copy(package, self.out / "prod/quorumlog.deb")
         with self.changing(package.name, restarts=1, moves_max=2):
-            self.deploy()
+            self.deploy(options)
         members = admin.report(GROUP_ADDRESS)["members"]
         assert {f"quorumlog-{member['report']['version']}" for member in members} == {package.stem}
 
@@ -94,6 +104,34 @@ class Changes(Site):
 
     def downgrade(self):
         self.install(self.packages[0])
+
+    def new_settings(self):
+        """Uses every setting that version 1.1.0 lacks."""
+        self.hosts[0].run("mkdir -p -m 755 /backup/restic /backup/copies")
+        self.execute("mkdir prod/restic; echo password >prod/restic/password")
+        self.edit("keys: {}", f"keys: {NEW_KEYS}")
+        self.edit("  nodes:", "  backup: {node: n0, repository: /backup/restic}\n  nodes:")
+        with self.changing("the new settings", restarts=1, moves_max=2):
+            self.deploy()
+        quorumlog("config set forceRebalanceOnReconnect=true --yes")
+        admin.create_group(GROUP_ADDRESS, "kept")
+        quorumlog("group update kept keep.unread=probe --yes")
+        self.hosts[0].run("sleep 1; systemctl start quorumlog-backup")
+
+    def return_with_new_settings(self):
+        """Follows the errors. The keys stay in the files, and in the replicated settings."""
+        shutil.copy(self.packages[0], self.out / "prod/quorumlog.deb")
+        assert "keep.unread=-" in self.deploy(status=1)
+        quorumlog("group update kept keep.unread=- --yes")
+        wait_for_text(lambda: self.deploy(status=1), "Replace `repository` by `directory`")
+        self.edit("repository: /backup/restic", "directory: /backup/copies")
+        assert "--allow-deletion" in self.deploy(status=1)
+        self.install(self.packages[0], "--allow-deletion")
+        self.hosts[0].run("sleep 1; systemctl start quorumlog-backup")
+        assert self.hosts[0].run("ls -d /backup/copies/broker-a/backup-*")
+        quorumlog("config set fileReservedTime=99 --yes")
+        quorumlog("group update kept retryMaxTimes=3 --yes")
+        assert quorumlog("status").startswith("healthy")
 
     def setting(self):
         """Also lets a second admin try at the same time, and kills the first run at a restart."""
@@ -202,13 +240,18 @@ class Changes(Site):
         assert self.metrics(added[0])
 
 
-STEPS = "upgrade downgrade upgrade setting certificate same_address new_address backup group five"
+STEPS = dict(
+    first="""upgrade downgrade upgrade setting certificate same_address new_address backup group
+             five""",
+    previous="upgrade new_settings return_with_new_settings upgrade",
+)
 
 
 @pytest.mark.clients("java-5")
-def test_every_change(network, image, options):
-    site = Changes(network, options)
-    for step in options.steps or STEPS.split():
+@pytest.mark.parametrize("release", STEPS)
+def test_changes(release, network, image, options):
+    site = Changes(network, options, release)
+    for step in options.steps or STEPS[release].split():
         getattr(site, step)()
     for flow in REMOTING_FLOWS:
         site.client.verify(flow)

@@ -17,7 +17,8 @@ PACKAGES = (
 # The program under test needs the C library of this machine.
 RELEASE = platform.freedesktop_os_release().get("VERSION_CODENAME")
 IMAGE = TARGET / "machines" / f"{RELEASE}-{zlib.crc32(PACKAGES.encode())}"
-FIRST_RELEASE = re.search("(?m)^first_release=(.*)", (ROOT / ".ci/run").read_text())[1]
+# The commits of the releases `first` and `previous`.
+RELEASES = dict(re.findall(r"(?m)^(\w+)_release=(.*)", (ROOT / ".ci/run").read_text()))
 
 
 def prepare():

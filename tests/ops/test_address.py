@@ -116,7 +116,7 @@ def test_a_rolling_change_beside_the_first_release(site, options, out):
     old = site.hosts[2]
     assert options.older, "name version 1.0.0 with --older"
     old.run(f"sed -i /^brokerGroupAddressCheck/d {FILE}")
-    old.install(images.package(options.older, out, images.FIRST_RELEASE))
+    old.install(images.package(options.older, out, images.RELEASES["first"]))
     site.restart_by_runbook(old)
     for host in site.hosts:
         host.run(f"sed -i -e '$a fileReservedTime=100' -e /^fileReservedTime/d {FILE}")

@@ -22,8 +22,10 @@ import pytest
 
 from harness import ROOT, TARGET, admin
 from harness.groups import NO_DISK_LIMITS, Groups, no_mode, slow_elections
+from harness.load import Producer, describe, sending
 from harness.processes import Server, quorumlog, run, shell
 from harness.waiting import patiently, wait_for, wait_for_text
+from harness.zones import Link, Zones
 
 MIB = 1 << 20
 SMALL_SEGMENTS = dict(mappedFileSizeCommitLog=4 * MIB, **NO_DISK_LIMITS)
@@ -185,12 +187,12 @@ def start_broker(groups, **keys):
     return group.nodes[0]
 
 
-def empty_group(options, out, *arguments, **keys):
+def empty_group(binary, out, *arguments, **keys):
     """Prepares the group that replaces a lost one."""
     folder = out / "store/restored"
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
-    return Groups(options.binary, folder).prepare(*arguments, **keys)
+    return Groups(binary, folder).prepare(*arguments, **keys)
 
 
 def send(node, mib):
@@ -257,7 +259,7 @@ def test_a_second_backup_sends_only_new_data_and_survives_the_group(s3, groups, 
     assert not bodies(group, "timers"), "the timer was delivered before the backup"
     group.kill()
     shutil.rmtree(node.store.parent)
-    group = empty_group(options, out, **keys)
+    group = empty_group(options.binary, out, **keys)
     first_node = group.nodes[0]
     places = dict(store=first_node.store, file=first_node.file, repository=schedule.repository)
     script = runbook("Restore from restic", **places).rstrip()
@@ -287,7 +289,9 @@ def test_kills_leave_no_good_snapshot_that_cannot_be_restored(groups, options, o
         attempts[schedule.state()["begun_seconds"]] = count
         for begun, snapshot in verified.items():
             if snapshot not in tested:
-                restored = empty_group(options, out, 1, mode=no_mode, **SMALL_SEGMENTS).nodes[0]
+                restored = empty_group(
+                    options.binary, out, 1, mode=no_mode, **SMALL_SEGMENTS
+                ).nodes[0]
                 queues = schedule.restore(restored, snapshot)["queues"]
                 assert dict(topic="orders", queue=0, last_offset=attempts[begun] - 1) in queues
                 tested.add(snapshot)
@@ -348,7 +352,7 @@ def test_later_damage_reaches_no_snapshot_after_a_change_of_the_host_name(groups
     os.utime(segment, ns=(before.st_atime_ns, before.st_mtime_ns))
     schedule.take("unshare", "--uts", "sh", "-ec", 'hostname renamed; exec "$@"', "-")
     [snapshot] = schedule.verified().values()
-    restored = empty_group(options, out, 1, mode=no_mode, **SMALL_SEGMENTS).nodes[0]
+    restored = empty_group(options.binary, out, 1, mode=no_mode, **SMALL_SEGMENTS).nodes[0]
     schedule.restore(restored, snapshot)
 
 
@@ -416,7 +420,7 @@ def test_a_copy_of_a_linked_backup_is_restored(groups, options, out):
     linked = out / "store/linked"
     script = runbook("Back up with hard links", store=node.store, linked=linked)
     link, check = script.strip().splitlines()
-    group = empty_group(options, out, 1, mode=no_mode, **SMALL_SEGMENTS)
+    group = empty_group(options.binary, out, 1, mode=no_mode, **SMALL_SEGMENTS)
     restored = group.nodes[0]
     shell(f"{link}\nmkdir -p {restored.store}\ncp -r {linked}/. {restored.store}\n{check}")
     assert node.segments()[0].stat().st_nlink == 2
@@ -433,7 +437,7 @@ def test_a_restore_and_the_first_start_read_the_log_at_most_three_times(groups, 
     node.stop()
     backup = out / "store/backup"
     size = quorumlog("backup --json -c", node.file, node.store, backup).json()["bytes"]
-    group = empty_group(options, out, 1, mode=no_mode, **SMALL_SEGMENTS)
+    group = empty_group(options.binary, out, 1, mode=no_mode, **SMALL_SEGMENTS)
     restored = group.nodes[0]
     # The counters of a process include those of its ended children.
     counters = shell(
@@ -446,3 +450,58 @@ def test_a_restore_and_the_first_start_read_the_log_at_most_three_times(groups, 
     print(f"passes that read, write, and read at the start: {passes}")
     assert read + replayed < 2.5 * size and written < 1.1 * size
     assert stored(group) == sent
+
+
+def test_backups_during_a_refill_on_a_narrow_link(network, groups, options, out):
+    """The node with the schedule loses its disk. The leader takes a linked backup meanwhile."""
+    zones = Zones(network.machines(), Link(rtt_ms=20, mbit=50), out)
+    keys = dict(clusterSecretFile=groups.secret(), metricsPromExporterHost="0.0.0.0")
+    group = groups.start(zones.machines, **keys, **SMALL_SEGMENTS)
+    for topic in ("orders", "small"):
+        group.create_topic(topic, 1)
+    leader, node, _ = group.roles()
+    schedule = Schedule(out, node, repository=str(out / "store"), keep=1)
+    sent = send(leader, 48)
+    group.wait_for("healthy")
+    schedule.take()
+    [first] = schedule.verified()
+
+    with node.killed():
+        shutil.rmtree(node.store)
+    wait_for(lambda: len(node.segments()) > 1)
+    producer = Producer(leader.address, "small", 100, gap=lambda: 0.02)
+    linked = out / "store/linked"
+    with sending(producer), schedule.running("open") as script:
+        quorumlog("backup --link", leader.store, linked)
+        assert "resync" in quorumlog("backup", node.store, out / "store/partial", status=1)
+        assert list(schedule.verified()) == [first]
+        assert len(node.segments()) < len(leader.segments()), "the refill has already ended"
+        script.wait()
+    describe("sends during the refill", producer.results)
+    assert not [result for result in producer.results if result.error]
+    quorumlog("backup --check-links", linked)
+    newest = max(schedule.verified().items())
+    assert newest[0] > first
+
+    group.kill()
+    for restore in [
+        lambda node: schedule.restore(node, newest[1]),
+        lambda node: quorumlog("recover --yes -c", node.file, "--from", linked),
+    ]:
+        restored = empty_group(options.binary, out, **SMALL_SEGMENTS)
+        restore(restored.nodes[0])
+        assert stored(restored.start()) == sent
+        restored.kill()
+
+
+@pytest.mark.parametrize("kind", ["", "--link"], ids=["copy", "links"])
+def test_the_older_version_restores_both_kinds_of_backups(kind, groups, options, out):
+    assert options.older, "pass --older"
+    node = start_broker(groups)
+    sent = send(node, 10)
+    backup = out / "store/backup"
+    quorumlog(f"backup {kind}", node.store, backup)
+    node.kill()
+    group = empty_group(options.older, out, 1, mode=no_mode, **SMALL_SEGMENTS)
+    run(options.older, "recover", "--yes", "-c", group.nodes[0].file, "--from", backup)
+    assert stored(group.start()) == sent

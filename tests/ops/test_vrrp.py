@@ -13,7 +13,7 @@ import pytest
 
 from harness import ROOT
 from harness.hosts import Host, Rack
-from harness.images import FIRST_RELEASE
+from harness.images import RELEASES
 from harness.network import CLIENTS as STRANGER
 from harness.network import GROUP_IP, NODES
 from harness.processes import run
@@ -208,7 +208,9 @@ def test_the_interface_is_created_again(routers):
 
 def test_the_file_replaces_that_of_the_first_release(booted, file):
     for router in booted:
-        router.restart_with(run("git", "-C", ROOT, "show", f"{FIRST_RELEASE}:conf/{file}").stdout)
+        router.restart_with(
+            run("git", "-C", ROOT, "show", f"{RELEASES['first']}:conf/{file}").stdout
+        )
     # The changelog starts with the machine whose address is the second of its interface.
     booted[0].stop_with_other_address()
     booted[0].add_own_address()
