@@ -27,7 +27,6 @@ FREE_BYTES_MIN = 5 * 10**9
 BACKLOG_MESSAGES = 100_000
 BACKLOG_TOPICS = 5
 DAY_MS = 86_400_000
-GET_SYNC_STATE_DATA = 1006
 
 
 class System(contextlib.ExitStack):
@@ -400,31 +399,11 @@ class DLedger(RocketMq):
 
 class Controller(RocketMq):
     def name_server_keys(self):
-        return dict(
-            enableControllerInNamesrv="true",
-            controllerDLegerGroup="controller",
-            controllerDLegerPeers=f"n0-{self.address('peer')}",
-            controllerDLegerSelfId="n0",
-            controllerStorePath=self.dir / "controller",
-            mappedFileSize=16 << 20,
-        )
+        return rocketmq.controller_keys(self.address("peer"), self.dir)
 
     def mode_keys(self):
-        return dict(
-            mode=groups.no_mode,
-            enableControllerMode="true",
-            controllerAddr=self.address("peer"),
-            brokerId=-1,
-            brokerRole="SLAVE",
-            allAckInSyncStateSet="false",
-            totalReplicas=3,
-            inSyncReplicas=2,
-            minInSyncReplicas=2,
-        )
+        return dict(mode=groups.no_mode, **rocketmq.controller_mode(self.address("peer")))
 
     def require_ready(self):
-        reply = admin.call(self.address("peer"), GET_SYNC_STATE_DATA, json.dumps([BROKER]).encode())
-        group = json.loads(reply)["replicasInfoTable"].get(BROKER, {})
-        if len(group.get("inSyncReplicas", [])) < len(NODES):
-            raise OSError(f"not all replicas are in sync: {group}")
+        rocketmq.require_in_sync(self.address("peer"), BROKER, len(NODES))
         super().require_ready()

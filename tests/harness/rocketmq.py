@@ -2,7 +2,7 @@
 
 import json
 
-from . import builds
+from . import admin, builds
 from .groups import Groups, authentication
 from .network import DEFAULT_PORTS, Loopback
 from .processes import run
@@ -21,6 +21,7 @@ MAIN_CLASSES = dict(
 )
 # Several JVMs may start at the same time.
 START_SECONDS = 300
+GET_SYNC_STATE_DATA = 1006
 # These keys make a broker's files small, and let it accept sends on a busy machine.
 SMALL = dict(
     mappedFileSizeCommitLog=8 << 20,
@@ -39,6 +40,40 @@ def acl():
         provider = f"org.apache.rocketmq.auth.{kind}.provider.Local{kind.title()}MetadataProvider"
         keys[f"{kind}MetadataProvider"] = provider
     return keys
+
+
+def controller_keys(address, folder):
+    """Returns the keys of a name server that runs the only controller."""
+    return dict(
+        enableControllerInNamesrv="true",
+        controllerDLegerGroup="controller",
+        controllerDLegerPeers=f"n0-{address}",
+        controllerDLegerSelfId="n0",
+        controllerStorePath=folder / "controller",
+        mappedFileSize=16 << 20,
+    )
+
+
+def controller_mode(address):
+    """Returns the keys of a broker in controller mode. Two of three replicas acknowledge a send."""
+    return dict(
+        enableControllerMode="true",
+        controllerAddr=address,
+        brokerId=-1,
+        brokerRole="SLAVE",
+        allAckInSyncStateSet="false",
+        totalReplicas=3,
+        inSyncReplicas=2,
+        minInSyncReplicas=2,
+    )
+
+
+def require_in_sync(controller, name, count):
+    """Raises OSError unless the controller has `count` replicas of a broker group in sync."""
+    reply = admin.call(controller, GET_SYNC_STATE_DATA, json.dumps([name]).encode())
+    group = json.loads(reply)["replicasInfoTable"].get(name, {})
+    if len(group.get("inSyncReplicas", [])) < count:
+        raise OSError(f"not all replicas are in sync: {group}")
 
 
 class RocketMq(Groups):
