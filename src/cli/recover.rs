@@ -1,6 +1,7 @@
 //! `quorumlog backup` and `quorumlog recover`. [`quorumlog_broker::node::recover`] implements both.
 
 mod backup;
+mod continuity;
 mod directories;
 mod freshness;
 mod json;

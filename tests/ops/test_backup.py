@@ -414,6 +414,39 @@ def test_each_storage_keeps_the_newest_backups_and_reports_a_failure(kind, group
     schedule.await_status("failed in the step open.*the last good backup")
 
 
+@pytest.mark.parametrize("kind", ["directory", "repository"])
+def test_each_storage_keeps_the_backups_of_a_group_that_has_formed_again(kind, groups, out):
+    storage = out / "store/storage"
+    (storage / "broker-a").mkdir(parents=True)
+    group = groups.start(**SMALL_SEGMENTS)
+    schedule = Schedule(out, group.nodes[0], keep=1, **{kind: str(storage)})
+
+    def backups():
+        return schedule.verified() if kind == "repository" else list(storage.glob("*/backup-*"))
+
+    group.create_topic("orders", 1)
+    send(group.leader(), 1)
+    wait_for((group.nodes[0].store / "history").exists)
+    time.sleep(1)
+    schedule.take()
+    before = backups()
+
+    group.kill()
+    for folder in [node.store for node in group.nodes] + [out / "cache"]:
+        shutil.rmtree(folder)
+    (out / "cache").mkdir()
+    group.start().create_topic("orders", 1)
+    # The new log is longer than the old one.
+    send(group.leader(), 20)
+    time.sleep(1)
+    remedy = re.search("does not continue.*`(truncate .*)`", schedule.take(status=1))[1]
+    assert backups() == before
+    schedule.await_status("failed in the step")
+    shell(remedy)
+    schedule.take()
+    assert len(backups()) == 1 and backups() != before
+
+
 def test_a_copy_of_a_linked_backup_is_restored(groups, options, out):
     node = start_broker(groups)
     sent = send(node, 10)

@@ -17,7 +17,7 @@ const FILE: &str = "history";
 /// unusable.
 pub(crate) fn read(files: &dyn Files, dir: &Path) -> Summary {
     let read = || {
-        let (file, mut bytes) = (files.open(&dir.join(FILE), false).ok()?, BytesMut::new());
+        let (file, mut bytes) = (files.open_read_only(&dir.join(FILE)).ok()?, BytesMut::new());
         file.read_at(&mut bytes, file.len().ok()?.min(1 << 20) as usize, 0)
             .ok()?;
         let (body, crc) = bytes.split_last_chunk()?;

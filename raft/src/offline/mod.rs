@@ -21,7 +21,7 @@ mod tail;
 mod tests;
 
 pub use self::backup::{backup, linked_backup, marker_if_vacant};
-pub use self::contents::{CheckPayload, Contents, is_unrecovered};
+pub use self::contents::{CheckPayload, Contents, first_stamp, is_unrecovered};
 pub use self::error::OfflineError;
 pub use self::links::{Links, check_links};
 pub use self::new_log::NewLog;

@@ -9,9 +9,10 @@ use std::time::Duration;
 use quorumlog_broker::node::recover::{self, Summary};
 use quorumlog_config::Config;
 use quorumlog_raft::env::Env;
-use quorumlog_raft::offline::{Links, check_links};
+use quorumlog_raft::offline::{Links, check_links, first_stamp};
 use quorumlog_store::space::Demand;
 
+use super::continuity::LogEnd;
 use super::json::{BackupOutput, CheckOutput};
 use super::series::Series;
 use super::{failed, freshness, load};
@@ -41,6 +42,9 @@ pub(crate) struct BackupArgs {
         conflicts_with = "link"
     )]
     keep: Option<NonZeroUsize>,
+    /// Fail unless the log continues the backup that this file records, and then update the file
+    #[arg(long, value_name = "FILE", conflicts_with = "keep")]
+    continues: Option<PathBuf>,
     /// The node's address; the command fails unless that node accepts writes
     #[arg(long, value_name = "HOST:PORT")]
     broker: Option<String>,
@@ -52,7 +56,8 @@ pub(crate) struct BackupArgs {
     earlier_links: Option<PathBuf>,
     /// Only check that no file of this linked backup has changed since it was taken
     #[arg(long, value_name = "BACKUP_DIR")]
-    #[arg(conflicts_with_all = ["from", "to", "config", "keep", "broker", "link", "earlier_links"])]
+    #[arg(conflicts_with_all = ["from", "to", "config", "keep", "continues", "broker"])]
+    #[arg(conflicts_with_all = ["link", "earlier_links"])]
     check_links: Option<PathBuf>,
     #[command(flatten)]
     format: Format,
@@ -84,11 +89,14 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
         Some(keep) => {
             let (series, begun_ms) = (Series::open(to)?, Env::real().clock.wall_ms());
             let summary = transfer(args, from, &series.incomplete())?;
-            let end = (summary.log.identity.group.as_str(), summary.log.last.index);
-            (series.add(end, begun_ms, keep.get())?, summary)
+            let end = end_of(from, &summary);
+            (series.add(&end, begun_ms, keep.get())?, summary)
         }
         None => (to.into(), transfer(args, from, to)?),
     };
+    if let Some(file) = &args.continues {
+        end_of(from, &summary).advance(file)?;
+    }
     let age = freshness::age(summary.newest_message_ms, Env::real().clock.wall_ms());
     if is_running == Some(false) {
         eprintln!(
@@ -117,6 +125,15 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
         );
     }
     args.format.print(&json, &text)
+}
+
+/// Returns the end of the backup `summary` of the data directory `from`.
+fn end_of(from: &Path, summary: &Summary) -> LogEnd {
+    LogEnd {
+        group: summary.log.identity.group.clone(),
+        log_id: first_stamp(&*Env::real().files, from).map(|stamp| stamp.id),
+        last_entry: summary.log.last.index,
+    }
 }
 
 /// The backups of a stopped or lagging node would replace all current backups.

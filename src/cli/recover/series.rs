@@ -8,16 +8,14 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, NaiveDateTime};
-use quorumlog_raft::env::Env;
-use quorumlog_raft::log::supersedes;
-use quorumlog_store::replace_file;
 
+use super::continuity::LogEnd;
 use crate::error::CliError;
 
 /// The script of `apply` uses the same names.
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%SZ";
 const INCOMPLETE: &str = "incomplete";
-/// The file with the last index and the group name of the newest backup, separated by a space.
+/// The file with the [`LogEnd`] of the newest backup.
 const NEWEST: &str = "newest";
 
 /// A directory of backups, locked against other writers.
@@ -53,45 +51,19 @@ impl Series {
         self.dir.join(INCOMPLETE)
     }
 
-    /// Fails unless a log of `group` that ends at `index` can continue the newest backup.
-    fn check_continues(&self, group: &str, index: u64) -> Result<(), CliError> {
-        let path = self.dir.join(NEWEST);
-        let text = fs::read_to_string(&path).unwrap_or_default();
-        let newest = text.split_once(' ');
-        let continues = newest.is_none_or(|(last, name)| {
-            supersedes(group, name)
-                || (group == name && last.parse().is_ok_and(|last: u64| last <= index))
-        });
-        match continues {
-            true => Ok(()),
-            false => Err(CliError::new(format!(
-                "the log does not continue the newest backup, so the group has lost its data, or \
-                 is another group. Restore a backup, or remove {} to let the new backups replace \
-                 the old ones",
-                path.display()
-            ))),
-        }
-    }
-
     /// Names the verified backup in [`Self::incomplete`] after `begun_ms`, a Unix time. Then deletes
     /// the oldest backups until `keep` remain. Returns the path of the new backup.
     pub(super) fn add(
         &self,
-        (group, index): (&str, u64),
+        end: &LogEnd,
         begun_ms: i64,
         keep: usize,
     ) -> Result<PathBuf, CliError> {
-        self.check_continues(group, index)?;
+        end.advance(&self.dir.join(NEWEST))?;
         let begun = DateTime::from_timestamp_millis(begun_ms).unwrap_or_default();
         let newest = self.dir.join(begun.format(NAME_FORMAT).to_string());
-        let end = format!("{index} {group}");
-        replace_file(
-            &*Env::real().files,
-            &self.dir.join(NEWEST),
-            &[end.as_bytes()],
-        )
-        .and_then(|()| self.rotate(&newest, keep))
-        .map_err(cannot_write(&self.dir))?;
+        self.rotate(&newest, keep)
+            .map_err(cannot_write(&self.dir))?;
         Ok(newest)
     }
 
@@ -134,11 +106,12 @@ fn cannot_write(dir: &Path) -> impl Fn(io::Error) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recover::continuity::tests::end;
 
     fn add(dir: &Path, second: i64) -> PathBuf {
         let series = Series::open(dir).unwrap();
         fs::create_dir_all(series.incomplete().join("log")).unwrap();
-        series.add(("g", 7), second * 1000, 2).unwrap()
+        series.add(&end("g", Some(1), 7), second * 1000, 2).unwrap()
     }
 
     #[test]
@@ -156,24 +129,11 @@ mod tests {
     #[test]
     fn a_group_that_has_formed_again_replaces_no_backup() {
         let dir = tempfile::tempdir().unwrap();
+        let first = add(dir.path(), 10);
         let series = Series::open(dir.path()).unwrap();
-        let ends = [
-            (("g", 7), true),
-            (("g", 6), false),
-            (("h", 9), false),
-            (("g.recovered-1", 5), true),
-            (("g", 9), false),
-        ];
-        for (second, (end, expected)) in (0..).zip(ends) {
-            let before = backups_in(dir.path()).unwrap();
-            fs::create_dir_all(series.incomplete()).unwrap();
-            assert_eq!(
-                series.add(end, second * 1000, 1).is_ok(),
-                expected,
-                "{end:?}"
-            );
-            assert_eq!(backups_in(dir.path()).unwrap() != before, expected);
-        }
+        fs::create_dir(series.incomplete()).unwrap();
+        assert!(series.add(&end("g", Some(2), 9), 20_000, 1).is_err());
+        assert_eq!(backups_in(dir.path()).unwrap(), [first]);
     }
 
     #[test]
