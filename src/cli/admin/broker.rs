@@ -183,12 +183,14 @@ impl Broker {
 
     /// Returns the sorted names of all consumer groups, except RocketMQ's system groups.
     pub fn groups(&self) -> Result<Vec<String>, CliError> {
+        let all = self.group_configs()?.into_keys();
+        Ok(all.filter(|name| !names::is_system_group(name)).collect())
+    }
+
+    /// Returns RocketMQ's `SubscriptionGroupConfig` of every group, by its name.
+    pub fn group_configs(&self) -> Result<BTreeMap<String, Value>, CliError> {
         let request = Request::new(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG);
-        let groups: BTreeMap<String, Value> = self.member(request, "subscriptionGroupTable")?;
-        Ok(groups
-            .into_keys()
-            .filter(|name| !names::is_system_group(name))
-            .collect())
+        self.member(request, "subscriptionGroupTable")
     }
 
     /// Returns RocketMQ's `ConsumerConnection` of a group, or null if no consumer is connected.

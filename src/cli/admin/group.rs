@@ -143,10 +143,13 @@ struct GroupRow {
     lag: Option<Total>,
     dead_letters: Option<Total>,
     topics: BTreeSet<String>,
+    /// The topics whose unread messages the group keeps in any broker group.
+    keep_unread: BTreeSet<String>,
 }
 
 fn list(cluster: &Cluster) -> Result<(), CliError> {
     let mut rows = Vec::new();
+    let mut protections = manage::protections(cluster)?;
     for (group, topics) in subscriptions(cluster, None)? {
         let queues = cluster.ask(|broker| broker.progress_with(&group, &topics))?;
         let has_offsets = queues.iter().any(|(_, queues)| !queues.is_empty());
@@ -154,6 +157,7 @@ fn list(cluster: &Cluster) -> Result<(), CliError> {
         let consumers = consumers(cluster, &group)?;
         let dead = dead_letter::count_of(cluster, &group)?.map(|count| cluster.total(count));
         rows.push(GroupRow {
+            keep_unread: protections.remove(&group).unwrap_or_default(),
             group,
             consumers,
             lag,
@@ -162,7 +166,10 @@ fn list(cluster: &Cluster) -> Result<(), CliError> {
         });
     }
     let empty = format!("no consumer groups yet. {GROUP_CREATION_HINT}");
-    let columns = ["group", "consumers", "lag", "dead_letters", "topics"];
+    let mut columns = vec!["group", "consumers", "lag", "dead_letters", "topics"];
+    if rows.iter().any(|row| !row.keep_unread.is_empty()) {
+        columns.push("keep_unread");
+    }
     cluster.print(&rows, &cluster.table(&columns, &rows, &empty))
 }
 

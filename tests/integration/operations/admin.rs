@@ -54,6 +54,18 @@ async fn the_cli_creates_a_topic_sends_reads_and_resets_a_group() {
         ),
         ("group list", "/0/lag", json!([1])),
         (
+            "group update billing keep.unread=orders",
+            "/group",
+            json!(["billing"]),
+        ),
+        ("group list", "/0/keep_unread", json!([["orders"]])),
+        (
+            "group update billing keep.unread=-",
+            "/group",
+            json!(["billing"]),
+        ),
+        ("group list", "/0/keep_unread", json!([[]])),
+        (
             "group reset billing -t orders --to-offsets 1,0 -y",
             "/offsets_before",
             json!([[0, 2]]),

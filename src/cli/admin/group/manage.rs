@@ -1,5 +1,7 @@
 //! The `quorumlog group` commands that create, show, update and delete a consumer group.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use quorumlog_broker::client::Request;
 use quorumlog_protocol::attributes::{self, KEEP_UNREAD, PRIORITY_FACTOR, Scope, has_effect};
 use quorumlog_protocol::body::groups::GroupSettings;
@@ -206,9 +208,21 @@ fn config_of(broker: &Broker, group: &str) -> Result<Option<Value>, CliError> {
     // This request brings the node up to date, but it returns the defaults for an unknown group.
     let fresh = Request::new(code::GET_SUBSCRIPTIONGROUP_CONFIG).with("group", group);
     broker.find(fresh, response::SUBSCRIPTION_GROUP_NOT_EXIST)?;
-    let all = Request::new(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG);
-    let mut all: Settings = broker.member(all, "subscriptionGroupTable")?;
-    Ok(all.remove(group))
+    Ok(broker.group_configs()?.remove(group))
+}
+
+/// Returns the topics whose unread messages each group keeps in any broker group.
+pub(super) fn protections(
+    cluster: &Cluster,
+) -> Result<BTreeMap<String, BTreeSet<String>>, CliError> {
+    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+    let configs = cluster.ask(Broker::group_configs)?.into_iter();
+    for (group, config) in configs.flat_map(|(_, configs)| configs) {
+        let attributes = attributes_of(&config, true);
+        let topics = kept_topics(&attributes).into_iter().map(String::from);
+        all.entry(group).or_default().extend(topics);
+    }
+    Ok(all)
 }
 
 fn settings_of(broker: &Broker, group: &str) -> Result<Option<Settings>, CliError> {

@@ -113,13 +113,18 @@ pub(super) enum ApplyError {
     )]
     CannotReload(String),
     #[error(
-        "version {0} would delete the unread messages of protected consumer groups. Release each \
-         group first, with `quorumlog group update GROUP keep.unread=-`"
+        "version {0} would delete the unread messages of protected consumer groups. Find them with \
+         `quorumlog group list`, and release each with `quorumlog group update GROUP keep.unread=-`"
     )]
     EndsProtection(String),
     #[error(
+        "version {0} would delete the unread messages of protected consumer groups, and no node \
+         reports whether there are any. Start the nodes first, or confirm with --allow-deletion"
+    )]
+    MayEndProtection(String),
+    #[error(
         "with version {0}, every backup to a repository would fail. Replace `repository` by \
-         `directory` in cluster.yaml, for full copies"
+         `directory` in cluster.yaml, for full copies, or use a later version"
     )]
     EndsBackups(String),
     #[error(

@@ -69,6 +69,8 @@ pub(super) fn plan(
         if let Some(package) = &folder.package {
             rules::check_package(survey, package)?;
         }
+        rules::check_protection(survey, package, decisions)?;
+        rules::check_backups(survey, package)?;
         let keys = rules::deleting_keys(survey, package).join(", ");
         if !keys.is_empty() {
             let group = survey.wanted.group.description.name.clone();

@@ -113,7 +113,7 @@ pub(super) fn check_group(survey: &Survey, decisions: &Decisions) -> Result<(), 
     }
 }
 
-/// Fails if a host cannot install `package`, or if the group would lose a promise with it.
+/// Fails if a host cannot install `package`.
 pub(super) fn check_package(survey: &Survey, package: &Package) -> Result<(), ApplyError> {
     for Node { host: name, .. } in &survey.wanted.group.nodes {
         let host = &survey.observed.hosts[name];
@@ -131,17 +131,44 @@ pub(super) fn check_package(survey: &Survey, package: &Package) -> Result<(), Ap
             return Err(ApplyError::Held(name.clone()));
         }
     }
-    let members = survey.observed.report.iter().flat_map(|of| &of.members);
-    let mut reports = members.flat_map(|member| &member.report);
-    let is_old = precedes_1_2(&package.version);
-    if is_old && reports.any(|node| node.protection.groups > 0) {
-        return Err(ApplyError::EndsProtection(package.version.clone()));
-    }
-    let backup = survey.wanted.group.description.backup.as_ref();
-    if is_old && backup.is_some_and(|backup| backup.repository.is_some()) {
-        return Err(ApplyError::EndsBackups(package.version.clone()));
-    }
     Ok(())
+}
+
+/// Fails if a return to the version `package` would, or could, end the protection of unread messages.
+pub(super) fn check_protection(
+    survey: &Survey,
+    package: Option<&str>,
+    decisions: &Decisions,
+) -> Result<(), ApplyError> {
+    let Some(older) = package.filter(|version| precedes_1_2(version)) else {
+        return Ok(());
+    };
+    let Some(report) = &survey.observed.report else {
+        let may_protect = survey.observed.hosts.values().any(|host| {
+            host.has(Fact::HasData) && !host.package.as_deref().is_none_or(precedes_1_2)
+        });
+        return match may_protect && !decisions.allow_deletion {
+            true => Err(ApplyError::MayEndProtection(older.into())),
+            false => Ok(()),
+        };
+    };
+    let mut nodes = report.members.iter().flat_map(|member| &member.report);
+    match nodes.any(|node| node.protection.groups > 0) {
+        true => Err(ApplyError::EndsProtection(older.into())),
+        false => Ok(()),
+    }
+}
+
+/// Fails if the backups go to a repository, and the group will run a version that cannot send them.
+pub(super) fn check_backups(survey: &Survey, package: Option<&str>) -> Result<(), ApplyError> {
+    let backup = survey.wanted.group.description.backup.as_ref();
+    let has_repository = backup.is_some_and(|backup| backup.repository.is_some());
+    let hosts = survey.observed.hosts.values();
+    let mut versions = hosts.filter_map(|host| package.or(host.package.as_deref()));
+    match versions.find(|version| has_repository && precedes_1_2(version)) {
+        Some(older) => Err(ApplyError::EndsBackups(older.into())),
+        None => Ok(()),
+    }
 }
 
 /// Returns whether a version lacks protected groups, kept dead letters and linked backups.

@@ -257,6 +257,19 @@ fn a_return_to_a_version_without_protected_groups_needs_their_release() {
 }
 
 #[test]
+fn a_stopped_group_returns_to_a_version_without_protected_groups_only_with_the_flag() {
+    let mut site = Site::running();
+    site.model.package = Some("1.2.0".into());
+    site.apply("").unwrap();
+    for host in [N0, N1, N2] {
+        site.model.stop(host);
+    }
+    site.model.package = Some("1.1.0".into());
+    site.assert_refused("", "no node reports whether");
+    site.apply("--allow-deletion").unwrap();
+}
+
+#[test]
 fn a_package_is_checked_before_the_first_step_and_may_have_a_revision() {
     let mut site = Site::running();
     site.model.package = Some("1.2.0-2".into());

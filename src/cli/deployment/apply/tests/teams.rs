@@ -100,3 +100,15 @@ fn a_return_to_a_version_without_linked_backups_needs_full_copies() {
     site.apply("").unwrap();
     site.assert_done();
 }
+
+#[test]
+fn a_repository_is_refused_while_the_hosts_keep_a_version_without_linked_backups() {
+    let mut site = Site::running();
+    site.model.package = Some("1.1.0".into());
+    site.apply("").unwrap();
+    site.model.package = None;
+    std::fs::create_dir(site.workspace.path("restic")).unwrap();
+    std::fs::write(site.workspace.path("restic/password"), "password").unwrap();
+    site.edit("  nodes:", "  backup: {node: n0, repository: /b}\n  nodes:");
+    site.assert_refused("", "Replace `repository` by `directory`");
+}
