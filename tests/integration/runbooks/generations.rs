@@ -96,6 +96,21 @@ async fn a_backup_names_the_old_voters_or_the_operator_must_choose() {
 }
 
 #[apply(simulated)]
+async fn a_running_node_repairs_the_addresses_of_the_voters() {
+    let cluster = Setup::default().start(TOPIC, 1).await;
+    let path = cluster[0].store.join("voter-list");
+    let intact = std::fs::read(&path).unwrap();
+    // The first flip leaves a valid address, and the second makes a vertical tab of a line feed.
+    for from_end in [2, 1] {
+        let mut damaged = intact.clone();
+        damaged[intact.len() - from_end] ^= 1;
+        std::fs::write(&path, damaged).unwrap();
+        sleep(Duration::from_secs(6)).await;
+        assert_eq!(std::fs::read(&path).unwrap(), intact);
+    }
+}
+
+#[apply(simulated)]
 async fn the_old_group_stays_stopped_unless_it_was_dismissed() {
     let runbook = Runbook::of("Fence the old group");
     let mut cluster = Setup::default().start(TOPIC, 1).await;

@@ -40,7 +40,7 @@ impl AddressList {
             file.read_at(&mut bytes, file.len()?.min(BYTES_MAX) as usize, 0)?;
         }
         let text = String::from_utf8_lossy(&bytes);
-        Ok(text.split_whitespace().map(String::from).collect())
+        Ok(text.split_ascii_whitespace().map(String::from).collect())
     }
 
     /// Atomically and durably replaces the addresses in `dir`. Blocks on disk I/O.

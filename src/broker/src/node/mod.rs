@@ -195,8 +195,10 @@ async fn assemble(
         return Err(error);
     }
 
-    voter_list::record(&config, &group, &tasks);
-    let router = crate::handlers::start(config, group, store, long_polls, &tasks);
+    voter_list::record(&config, &*group.env().files);
+    let router = crate::handlers::start(config, group.clone(), store, long_polls, &tasks);
+    let voters = voter_list::maintain(group, router.node.loaded.subscribe());
+    tasks.spawn("voter list", voters);
     slot.set(&router);
     if let Some(port) = controller_port {
         port.router.get_or_init(|| Arc::downgrade(&router));
@@ -330,7 +332,7 @@ impl RunningNode {
         }
     }
 
-    /// Applies the [reloaded keys](Config::reloaded_keys) of `file`. Blocks on disk I/O.
+    /// Applies the [reloaded keys](Config::reloaded_keys) of `file`.
     ///
     /// # Errors
     ///
@@ -343,10 +345,7 @@ impl RunningNode {
         }
         group.set_peer_whitelist(config.access.peer_networks());
         match &self.service {
-            Service::Broker(router) => {
-                voter_list::record(&config, group, &self.tasks);
-                router.node.reload(config);
-            }
+            Service::Broker(router) => router.node.reload(config),
             Service::Witness(witness) => drop(witness.loaded.send_replace(config)),
         }
         Ok(())

@@ -5,13 +5,25 @@
 //! earlier addresses when it has caught up with a leader.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use quorumlog_config::{Config, check_address};
 use quorumlog_raft::Group;
 use quorumlog_raft::env::Files;
 use quorumlog_raft::log::AddressList;
-use quorumlog_raft::tasks::Tasks;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// The interval at which the scrub checks the other small files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The treatment of the recorded addresses that the configuration lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Earlier {
+    Keep,
+    Drop,
+}
 
 /// Returns the voters that the file names. In master/slave mode, it names only this broker.
 fn configured(config: &Config) -> BTreeSet<String> {
@@ -25,31 +37,49 @@ fn configured(config: &Config) -> BTreeSet<String> {
     voters
 }
 
-/// Records the voters of a node that has started. Blocks on disk I/O.
-pub(super) fn record(config: &Config, group: &Group, tasks: &Tasks) {
-    let files = group.env().files.clone();
-    let dir = config.dir.clone();
-    let voters = configured(config);
-    let recorded = AddressList::Voters.read(&*files, &dir).unwrap_or_default();
-    if !voters.is_subset(&recorded) {
-        write(&*files, &dir, &(&voters | &recorded));
-    }
-    if !recorded.is_subset(&voters) {
-        let writer = group.env().writer;
-        let mut view = group.view();
-        tasks.spawn_finite("drop earlier voters", async move {
-            let has_caught_up = view.wait_for(|view| view.replayed).await.is_ok();
-            if has_caught_up {
-                let forget = move || write(&*files, &dir, &voters);
-                let _ = writer.spawn_blocking(forget).await;
+/// Adds the voters of a node that has started. Blocks on disk I/O.
+pub(super) fn record(config: &Config, files: &dyn Files) {
+    update(config, files, Earlier::Keep);
+}
+
+/// Follows the `loaded` configuration, and repairs the file. It has no checksum, so a flipped bit
+/// could hide an old voter from a recovery. Never returns.
+pub(super) async fn maintain(group: Group, mut loaded: watch::Receiver<Arc<Config>>) {
+    let (env, mut view) = (group.env(), group.view());
+    let mut earlier = Earlier::Keep;
+    loop {
+        let expects_change = tokio::select! {
+            biased;
+            Ok(()) = loaded.changed() => true,
+            Ok(_) = view.wait_for(|view| view.replayed), if earlier == Earlier::Keep => {
+                earlier = Earlier::Drop;
+                true
             }
-        });
+            () = sleep(CHECK_INTERVAL) => false,
+        };
+        let (config, files) = (loaded.borrow().clone(), env.files.clone());
+        let check = move || update(&config, &*files, earlier);
+        if env.writer.spawn_blocking(check).await.unwrap_or(false) && !expects_change {
+            tracing::warn!("repaired the file `voter-list` from the configuration");
+        }
     }
 }
 
-/// Only logs a failure, so that a node can start on a full disk.
-fn write(files: &dyn Files, dir: &Path, voters: &BTreeSet<String>) {
-    if let Err(error) = AddressList::Voters.write(files, dir, voters) {
+/// Returns whether it has changed the file. Only logs a failure, so that a node can start on a full
+/// disk.
+fn update(config: &Config, files: &dyn Files, earlier: Earlier) -> bool {
+    let recorded = AddressList::Voters.read(files, &config.dir);
+    let recorded = recorded.unwrap_or_default();
+    let voters = match earlier {
+        Earlier::Keep => &configured(config) | &recorded,
+        Earlier::Drop => configured(config),
+    };
+    if voters == recorded {
+        return false;
+    }
+    let written = AddressList::Voters.write(files, &config.dir, &voters);
+    if let Err(error) = &written {
         tracing::warn!(%error, "cannot write the file `voter-list`: a recovery needs --old-peers");
     }
+    written.is_ok()
 }
