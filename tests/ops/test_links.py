@@ -179,6 +179,8 @@ def test_a_leader_behind_a_firewall_stops_responding_as_the_leader(answer, form)
         assert max_offset(leader) is None
         assert not is_ready(leader)
 
+    # A node that has yet to learn the addresses of the others can only name itself.
+    wait_for(lambda: len(admin.route(leader.address_of("names"), "orders")["broker-a"]) == 3)
     leader.machine.filter(*map(reject, followers))
     for node in followers:
         node.machine.filter(reject(leader))

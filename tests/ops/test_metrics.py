@@ -28,8 +28,8 @@ QUERIES = [
 ]
 QUERIES += [re.fullmatch(r"(.*) (==|<|>=?) [\d.]+", rule["expr"])[1] for rule in RULES]
 NEEDS_OTHER_ROLE = re.compile("quorumlog_(witness|remote|group_address)_|quorumlog-address")
-# These metrics need a certificate, a loss or differing files. test_alerts.py checks them.
-NEEDS_FAULT = re.compile("quorumlog_(tls|deleted_unread|setting)_")
+# test_alerts.py checks the metrics that need a certificate, a loss, a backlog or differing files.
+NEEDS_FAULT = re.compile("quorumlog_(tls_|deleted_unread_|log_held|setting_)")
 # clients/test_changes.py runs the scheduled backup, and checks its metric.
 NEEDS_BACKUP = re.compile("quorumlog_last_backup_")
 TRUTHS = {
