@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_protocol::body::MessageQueue;
 use quorumlog_protocol::body::stats::Progress;
-use quorumlog_protocol::names::is_retry_topic;
+use quorumlog_protocol::names::{is_retry_topic, is_system_group};
 use serde::Serialize;
 
 use super::broker::{Broker, lag, no_such_topic};
@@ -23,8 +23,6 @@ use crate::args::{Confirm, when};
 const GROUP_CREATION_HINT: &str = "A group is created when its first consumer starts, for example \
                                    with `quorumlog read TOPIC --group NAME`";
 
-/// The topics that each consumer group consumes in any broker group, without retry topics.
-pub(super) type Subscriptions = BTreeMap<String, BTreeSet<String>>;
 type Queues = Vec<(MessageQueue, Progress)>;
 
 #[derive(clap::Subcommand, Debug)]
@@ -99,27 +97,38 @@ pub(crate) fn run(command: GroupCommand) -> Result<(), CliError> {
     }
 }
 
+/// The topics of one consumer group, in all broker groups.
+#[derive(Default, Serialize)]
+struct Subscription {
+    /// The topics that the group consumes, without retry topics.
+    topics: BTreeSet<String>,
+    /// The topics whose unread messages the group keeps.
+    keep_unread: BTreeSet<String>,
+}
+
 /// Returns the subscriptions of all consumer groups, or of the group `only`.
-pub(super) fn subscriptions(
+fn subscriptions(
     cluster: &Cluster,
     only: Option<&str>,
-) -> Result<Subscriptions, CliError> {
+) -> Result<BTreeMap<String, Subscription>, CliError> {
     let in_group = |broker: &Broker| {
-        let groups = broker.groups()?.into_iter();
-        let groups = groups.filter(|group| only.is_none_or(|only| only == group));
-        let offsets =
-            groups.map(|group| broker.progress(&group, None).map(|queues| (group, queues)));
-        offsets.collect::<Result<Vec<_>, _>>()
+        let mut groups = Vec::new();
+        for (group, config) in broker.group_configs()? {
+            if !is_system_group(&group) && only.is_none_or(|only| only == group) {
+                let queues = broker.progress(&group, None)?;
+                groups.push((group, queues, manage::protected_topics(&config)));
+            }
+        }
+        Ok(groups)
     };
-    let mut all = Subscriptions::new();
-    for (group, queues) in cluster
-        .ask(in_group)?
-        .into_iter()
-        .flat_map(|(_, lags)| lags)
-    {
+    let mut all = BTreeMap::<_, Subscription>::new();
+    let answers = cluster.ask(in_group)?.into_iter();
+    for (group, queues, protected) in answers.flat_map(|(_, groups)| groups) {
         let topics = queues.into_iter().map(|(queue, _)| queue.topic);
         let topics = topics.filter(|topic| !is_retry_topic(topic));
-        all.entry(group).or_default().extend(topics);
+        let subscription = all.entry(group).or_default();
+        subscription.topics.extend(topics);
+        subscription.keep_unread.extend(protected);
     }
     Ok(all)
 }
@@ -142,32 +151,30 @@ struct GroupRow {
     /// `None` if the group has no offsets.
     lag: Option<Total>,
     dead_letters: Option<Total>,
-    topics: BTreeSet<String>,
-    /// The topics whose unread messages the group keeps in any broker group.
-    keep_unread: BTreeSet<String>,
+    #[serde(flatten)]
+    subscription: Subscription,
 }
 
 fn list(cluster: &Cluster) -> Result<(), CliError> {
     let mut rows = Vec::new();
-    let mut protections = manage::protections(cluster)?;
-    for (group, topics) in subscriptions(cluster, None)? {
-        let queues = cluster.ask(|broker| broker.progress_with(&group, &topics))?;
+    for (group, subscription) in subscriptions(cluster, None)? {
+        let queues = cluster.ask(|broker| broker.progress_with(&group, &subscription.topics))?;
         let has_offsets = queues.iter().any(|(_, queues)| !queues.is_empty());
         let lag = has_offsets.then(|| cluster.total(total_lag(&queues)));
         let consumers = consumers(cluster, &group)?;
         let dead = dead_letter::count_of(cluster, &group)?.map(|count| cluster.total(count));
         rows.push(GroupRow {
-            keep_unread: protections.remove(&group).unwrap_or_default(),
             group,
             consumers,
             lag,
             dead_letters: dead,
-            topics,
+            subscription,
         });
     }
     let empty = format!("no consumer groups yet. {GROUP_CREATION_HINT}");
     let mut columns = vec!["group", "consumers", "lag", "dead_letters", "topics"];
-    if rows.iter().any(|row| !row.keep_unread.is_empty()) {
+    let is_protected = |row: &GroupRow| !row.subscription.keep_unread.is_empty();
+    if rows.iter().any(is_protected) {
         columns.push("keep_unread");
     }
     cluster.print(&rows, &cluster.table(&columns, &rows, &empty))
@@ -180,7 +187,10 @@ fn selected_topics(
     Which { group, topic, .. }: &Which,
 ) -> Result<BTreeSet<String>, CliError> {
     let topics = match topic {
-        None => subscriptions(cluster, Some(group))?.remove(group),
+        None => {
+            let subscription = subscriptions(cluster, Some(group))?.remove(group);
+            subscription.map(|subscription| subscription.topics)
+        }
         Some(topic) => {
             let exists = cluster.ask(|broker| Ok(broker.groups()?.contains(group)))?;
             let exists = exists.iter().any(|(_, exists)| *exists);

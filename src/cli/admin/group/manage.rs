@@ -1,7 +1,5 @@
 //! The `quorumlog group` commands that create, show, update and delete a consumer group.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorumlog_broker::client::Request;
 use quorumlog_protocol::attributes::{self, KEEP_UNREAD, PRIORITY_FACTOR, Scope, has_effect};
 use quorumlog_protocol::body::groups::GroupSettings;
@@ -211,18 +209,11 @@ fn config_of(broker: &Broker, group: &str) -> Result<Option<Value>, CliError> {
     Ok(broker.group_configs()?.remove(group))
 }
 
-/// Returns the topics whose unread messages each group keeps in any broker group.
-pub(super) fn protections(
-    cluster: &Cluster,
-) -> Result<BTreeMap<String, BTreeSet<String>>, CliError> {
-    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
-    let configs = cluster.ask(Broker::group_configs)?.into_iter();
-    for (group, config) in configs.flat_map(|(_, configs)| configs) {
-        let attributes = attributes_of(&config, true);
-        let topics = kept_topics(&attributes).into_iter().map(String::from);
-        all.entry(group).or_default().extend(topics);
-    }
-    Ok(all)
+/// Returns the topics whose unread messages a group with this configuration keeps.
+pub(super) fn protected_topics(config: &Value) -> Vec<String> {
+    let attributes = attributes_of(config, true);
+    let topics = kept_topics(&attributes).into_iter();
+    topics.map(String::from).collect()
 }
 
 fn settings_of(broker: &Broker, group: &str) -> Result<Option<Settings>, CliError> {
