@@ -42,16 +42,18 @@ impl LogEnd {
     /// unusable.
     pub(super) fn advance(&self, file: &Path) -> Result<(), CliError> {
         let name = file.display();
-        let fail = |cause: String| {
+        let start_over =
+            format!("run `truncate -s 0 {name}` to let the new backups replace the old ones");
+        let earlier = read(file).map_err(|error| {
             CliError::new(format!(
-                "{cause}. To let the new backups replace the old ones, run `truncate -s 0 {name}`"
+                "cannot read {name}: {error}. Repair the file, or {start_over}"
             ))
-        };
-        let earlier = read(file).map_err(|error| fail(format!("cannot read {name}: {error}")))?;
+        })?;
         if earlier.is_some_and(|earlier| !self.continues(&earlier)) {
-            let cause = "the log does not continue the newest backup, so the group has lost its \
-                         data, or is another group. Restore a backup";
-            return Err(fail(cause.into()));
+            return Err(CliError::new(format!(
+                "the log does not continue the newest backup, so the group has lost its data, or \
+                 is another group. Restore a backup, or {start_over}"
+            )));
         }
         let line = serde_json::to_vec(self).map_err(CliError::of)?;
         replace_file(&*Env::real().files, file, &[&line, b"\n"]).map_err(|error| {

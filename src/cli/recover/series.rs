@@ -127,13 +127,15 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_has_formed_again_replaces_no_backup() {
+    fn a_group_that_has_formed_again_replaces_no_backup_until_it_is_restored() {
         let dir = tempfile::tempdir().unwrap();
         let first = add(dir.path(), 10);
         let series = Series::open(dir.path()).unwrap();
         fs::create_dir(series.incomplete()).unwrap();
         assert!(series.add(&end("g", Some(2), 9), 20_000, 1).is_err());
         assert_eq!(backups_in(dir.path()).unwrap(), [first]);
+        let restored = series.add(&end("g.recovered-1", Some(2), 5), 30_000, 1);
+        assert_eq!(backups_in(dir.path()).unwrap(), [restored.unwrap()]);
     }
 
     #[test]
