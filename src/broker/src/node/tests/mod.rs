@@ -77,8 +77,8 @@ fn options() -> StartOptions {
     }
 }
 
-struct Server {
-    node: Arc<Node>,
+pub(crate) struct Server {
+    pub node: Arc<Node>,
     router: Arc<Router<Node>>,
     files: FaultyFiles,
     net: MemoryNet,
@@ -86,7 +86,7 @@ struct Server {
 }
 
 impl Server {
-    async fn start() -> Server {
+    pub async fn start() -> Server {
         Server::with("").await
     }
 

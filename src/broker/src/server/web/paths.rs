@@ -296,6 +296,10 @@ impl Site {
                 };
                 run_exclusive(&self.scraper, scrape).await
             }
+            // The client ports are closed, but open connections may still receive their responses.
+            "/readyz" if node.cluster.is_stopping() => {
+                Err(unavailable("not ready: this node is stopping"))
+            }
             "/readyz" => ready(&*self.history.group(&node).await, query.text("for")),
             "/status.json" => as_json(&*self.history.group(&node).await),
             "/page/now" => as_json(&self.history.with_group(&node).await),
@@ -485,16 +489,39 @@ fn drill(dir: &Path, known: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use quorumlog_config::Config;
+    use quorumlog_raft::env::seeded_tokio;
 
     use super::*;
+    use crate::node::tests::Server;
+
+    fn site(listens: &str) -> Site {
+        let config = Config::parse("webHostNames=MQ.example", "f").unwrap();
+        let tls = Arc::new(Acceptor::new(&Default::default()).unwrap());
+        Site::new(config.web.unwrap(), listens.parse().unwrap(), tls)
+    }
+
+    #[tokio::test(start_paused = true, crate = "seeded_tokio")]
+    async fn a_stopping_node_is_alive_but_not_ready() {
+        let (server, site) = (Server::start().await, site("127.0.0.1:1"));
+        let node = site.node.get_or_init(|| server.node.clone());
+        let passes = async |path: &str| {
+            let request = Request::get(path).body(()).unwrap();
+            site.route(&request, Caller::NODE).await.is_ok()
+        };
+        let probes =
+            ["", "write", "read", "replica", "response"].map(|kind| format!("/readyz?for={kind}"));
+        for probe in &probes {
+            assert!(passes(probe).await, "{probe}");
+        }
+        node.cluster.stop_serving();
+        for probe in &probes {
+            assert!(!passes(probe).await, "{probe}");
+        }
+        assert!(passes("/livez").await);
+    }
 
     #[test]
     fn an_unknown_host_name_gets_only_the_monitoring_paths_of_a_public_port() {
-        let keys = Config::parse("webHostNames=MQ.example", "f")
-            .unwrap()
-            .web
-            .unwrap();
-        let tls = Arc::new(Acceptor::new(&Default::default()).unwrap());
         for (listens, host, path, admitted) in [
             ("127.0.0.1:1", "127.0.0.1:5557", "/", true),
             ("127.0.0.1:1", "[::1]:5557", "/", true),
@@ -507,13 +534,12 @@ mod tests {
             ("0.0.0.0:1", "evil.example", "/metrics", true),
             ("0.0.0.0:1", "evil.example", "/page/messages?q=k", false),
         ] {
-            let site = Site::new(keys.clone(), listens.parse().unwrap(), tls.clone());
             let request = Request::get(path)
                 .header(header::HOST, host)
                 .body(())
                 .unwrap();
             assert_eq!(
-                site.admit(&request).is_ok(),
+                site(listens).admit(&request).is_ok(),
                 admitted,
                 "{listens} {host} {path}"
             );
