@@ -8,7 +8,7 @@ use quorumlog_sim::host::tcp::Firewall;
 use quorumlog_sim::plan::{Fault, FaultKind, LostFile, MAX_RATE, NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
 use quorumlog_sim::worlds::witness::{Damage, Episode, Victim};
-use quorumlog_sim::worlds::{delivery, groups, links, master_slave, raft, witness, writes, zones};
+use quorumlog_sim::worlds::{delivery, groups, links, master_slave, raft, witness, writes};
 
 /// Runs a plan that must have no violation, and returns its counters.
 fn passes<P, C>(run: fn(P, Arc<Trace>) -> Outcome<C>, plan: P) -> C {
@@ -61,12 +61,6 @@ fn a_short_delivery_run_has_no_violation() {
 fn a_short_run_of_pipelined_writes_has_no_violation() {
     let counts = passes(writes::run, writes::plan::Plan::new(1, 10));
     assert!(counts.get("acknowledged") > 100, "{counts:?}");
-}
-
-/// The seed makes both followers campaign within 7 ms, at a round trip of 50 ms.
-#[test]
-fn crossing_pre_votes_cause_one_election() {
-    passes(zones::run, zones::Plan::new(31012, 5));
 }
 
 #[test]

@@ -35,6 +35,36 @@ fn term(cluster: &Cluster, node: NodeId) -> u64 {
     cluster.group(node).view().borrow().term
 }
 
+/// With nearly equal election timeouts, the nodes campaign within one round trip. Unless one of
+/// them yields, they split the vote again and again.
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn crossing_pre_votes_cause_one_election() {
+    let uplink = Uplink {
+        delay: Duration::from_millis(25),
+        bytes_per_ms: None,
+    };
+    let mut cluster = Cluster::new(3);
+    (1..=3).for_each(|node| cluster.cuts.set_uplink(node, uplink));
+    for node in 1..=3 {
+        let mut config = cluster.config(node);
+        config.timers.election_min = config.timers.election_max - Duration::from_millis(1);
+        cluster.start_node_with(node, config).await;
+    }
+    for number in 0..5 {
+        cluster.acknowledge(&[number]).await;
+        cluster.all_have(number + 1).await;
+        let leader = cluster.leader().await;
+        let before = term(&cluster, leader);
+        cluster.cuts.isolate(leader);
+        sleep(Duration::from_secs(2)).await;
+        let followers: Vec<_> = (1..=3).filter(|node| *node != leader).collect();
+        let latest = followers.iter().map(|node| term(&cluster, *node)).max();
+        assert_eq!(latest, Some(before + 1), "one election");
+        cluster.leader_among(&followers).await;
+        cluster.cuts.heal();
+    }
+}
+
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_distant_witness_keeps_the_lease_of_an_idle_leader() {
     for (round_trip_ms, stops_leader) in [(48, true), (60, false), (120, false), (120, true)] {
