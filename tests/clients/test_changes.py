@@ -26,6 +26,7 @@ SECOND_GROUP = """\
 # The commands by which a release deploys a group. The folder of 1.0.0 is then converted.
 DEPLOYMENTS = dict(
     first="quorumlog init first {machines}; first/deploy; cp -a first prod; rm -r first",
+    second="quorumlog init prod {machines}; prod/deploy",
     previous="quorumlog init prod {machines}; prod/deploy",
 )
 
@@ -243,7 +244,8 @@ class Changes(Site):
 STEPS = dict(
     first="""upgrade downgrade upgrade setting certificate same_address new_address backup group
              five""",
-    previous="upgrade new_settings return_with_new_settings upgrade",
+    second="upgrade new_settings return_with_new_settings upgrade",
+    previous="upgrade downgrade upgrade",
 )
 
 

@@ -221,7 +221,7 @@ def test_space_is_held(groups, alerts):
 
 
 def test_a_node_returns_to_the_older_version(groups, alerts, options):
-    assert options.older, "pass --older"
+    assert options.older, "name version 1.1.0 with --older"
     group = groups.prepare(**KEYS).start()
     alerts.watch(group.nodes)
     leader, follower, _ = group.roles()
