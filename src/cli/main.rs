@@ -18,6 +18,7 @@ mod fence;
 mod guard;
 mod import;
 mod logging;
+mod namespace;
 mod namesrv;
 mod promote;
 mod recover;
@@ -232,6 +233,7 @@ impl Cli {
     ///
     /// Returns a message for the operator if the command cannot complete.
     pub fn run(mut self) -> CliResult {
+        namespace::check()?;
         let needs_no_identity = matches!(
             self.command,
             Command::Serve(_)

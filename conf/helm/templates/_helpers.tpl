@@ -66,8 +66,6 @@ enableDLegerCommitLog: true
 brokerName: {{ .group.name | quote }}
 dLegerGroup: {{ .group.name | quote }}
 dLegerPeers: {{ .group.peers }}
-# A StatefulSet runs one pod for each id, so no clone can take a peer's place.
-learnPeerAddresses: true
 witness: {{ eq .role "witness" }}
 {{- if .root.Values.security.enabled }}
 securityDir: /run/secrets/quorumlog

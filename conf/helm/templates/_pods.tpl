@@ -28,9 +28,18 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* With security.enabled: the variable that makes commands log in. */}}
-{{- define "quorumlog.login" -}}
+{{/*
+The variables that all containers of the image have. Every command fails if the two namespaces
+differ. Addresses that followed the pod's namespace would instead give a copy that runs, with the
+external address and the backups of the original.
+*/}}
+{{- define "quorumlog.commonVariables" -}}
+- {name: QUORUMLOG_RELEASE_NAMESPACE, value: {{ quote .Release.Namespace }}}
+- name: QUORUMLOG_POD_NAMESPACE
+  valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+{{- if .Values.security.enabled }}
 - {name: QUORUMLOG_CLIENT_CONFIG, value: /run/secrets/quorumlog/client.conf}
+{{- end }}
 {{- end }}
 
 {{/* With security.enabled: the volume with the login, for a pod that is not a node. */}}

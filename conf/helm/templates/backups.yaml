@@ -45,12 +45,12 @@ spec:
                 - --keep={{ $backup.keep }}
                 - --broker={{ first .dataHosts }}:10911
               resources: {{- toYaml $backup.resources | nindent 16 }}
+              env: {{- include "quorumlog.commonVariables" $ | nindent 16 }}
               volumeMounts:
                 - {name: data, mountPath: /var/lib/quorumlog, readOnly: true}
                 - {name: backup, mountPath: /backup}
                 {{- if $.Values.security.enabled }}
                 - {name: secret, mountPath: /run/secrets/quorumlog, readOnly: true}
-              env: {{- include "quorumlog.login" $ | nindent 16 }}
                 {{- end }}
           volumes:
             - {name: data, persistentVolumeClaim: {claimName: data-{{ $source }}}}

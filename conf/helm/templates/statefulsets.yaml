@@ -79,9 +79,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            {{- if $.Values.security.enabled }}
-            {{- include "quorumlog.login" $ | nindent 12 }}
-            {{- end }}
+            {{- include "quorumlog.commonVariables" $ | nindent 12 }}
             {{- include "quorumlog.variables" $node | trim | nindent 12 }}
             {{- with $pods.env }}
             {{- toYaml . | nindent 12 }}

@@ -114,9 +114,6 @@ pub struct RaftConfig {
     pub listen: String,
     /// Networks that may connect to the peer port, in addition to this machine and the members.
     pub peer_whitelist: Vec<IpNet>,
-    /// Whether a peer is also dialed at the source address of its connection, if that connection has
-    /// proved the cluster secret. It is safe only if no copy of a node can run at another address.
-    pub learns_peer_addresses: bool,
     /// The node's data directory, which holds `log/`, `vote`, `node.id` and `LOCK`.
     pub dir: PathBuf,
     /// Capacity of a segment in bytes. An entry never spans two segments.
@@ -177,7 +174,6 @@ impl RaftConfig {
             roster_source: None,
             listen: listen.to_string(),
             peer_whitelist: Vec::new(),
-            learns_peer_addresses: false,
             dir: dir.to_path_buf(),
             segment_bytes: 64 << 20,
             trim_position: |_| 0,

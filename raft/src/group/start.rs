@@ -648,7 +648,6 @@ pub(crate) fn identity(config: &RaftConfig) -> Identity {
         incarnation: random::thread_rng().next_u64(),
         lease: config.timers.election_max,
         accepts_unknown_nodes: config.is_learner() || config.peers.len() == 1,
-        learns_addresses: config.learns_peer_addresses,
         whitelist: config.peer_whitelist.clone(),
     }
 }

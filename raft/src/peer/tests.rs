@@ -21,7 +21,7 @@ use super::wire::handshake;
 use super::*;
 use crate::begin::begin;
 use crate::env::memory::MemoryNet;
-use crate::env::{Net, PeerListener, PeerStream, Trust};
+use crate::env::{Net, PeerListener, PeerStream};
 use crate::log::tests::support::{self, until};
 use crate::storage::entry::{
     AppendEntriesRequest, LogEntry, Payload, RaftVote, StreamAppendResult, TypeConfig, VoteRequest,
@@ -38,18 +38,6 @@ struct FakeNode {
     streamed: AtomicUsize,
     lost: AtomicUsize,
     called: Mutex<Vec<Bytes>>,
-}
-
-impl FakeNode {
-    fn new(open: watch::Receiver<bool>) -> Arc<FakeNode> {
-        Arc::new(FakeNode {
-            open,
-            heartbeat_delay: Mutex::default(),
-            streamed: AtomicUsize::new(0),
-            lost: AtomicUsize::new(0),
-            called: Mutex::default(),
-        })
-    }
 }
 
 fn matched(request: &AppendEntriesRequest) -> StreamAppendResult {
@@ -173,20 +161,6 @@ impl Net for Redirected {
     }
 }
 
-fn identity(node: NodeId) -> Identity {
-    Identity {
-        group: "g".into(),
-        node,
-        incarnation: node,
-        lease: LEASE,
-        history: Default::default(),
-        accepts_unknown_nodes: false,
-        learns_addresses: false,
-        whitelist: Vec::new(),
-        address: String::new(),
-    }
-}
-
 /// Returns node 1's network, connected to a fake node 2.
 async fn pair() -> Pair {
     pair_with_spare_at("two").await
@@ -196,8 +170,24 @@ async fn pair() -> Pair {
 async fn pair_with_spare_at(address: &'static str) -> Pair {
     let net = Arc::new(MemoryNet::default());
     let (gate, open) = watch::channel(false);
-    let fake = FakeNode::new(open);
+    let fake = Arc::new(FakeNode {
+        open,
+        heartbeat_delay: Mutex::default(),
+        streamed: AtomicUsize::new(0),
+        lost: AtomicUsize::new(0),
+        called: Mutex::default(),
+    });
     let peers: BTreeMap<NodeId, String> = [(1, "one".into()), (2, "two".into())].into();
+    let identity = |node| Identity {
+        group: "g".into(),
+        node,
+        incarnation: node,
+        lease: LEASE,
+        history: Default::default(),
+        accepts_unknown_nodes: false,
+        whitelist: Vec::new(),
+        address: String::new(),
+    };
     let listener = net.listen("two").await.unwrap();
     let inbound = Arc::new(Shared(fake.clone()));
     let links = || Links::start(&identity(2), &peers, net.clone());
@@ -537,11 +527,21 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
     let net = Arc::new(MemoryNet::default());
     let us = Identity {
         group: "secret".into(),
+        node: 2,
+        incarnation: 2,
+        lease: LEASE,
+        history: Default::default(),
         accepts_unknown_nodes: true,
         whitelist: vec!["10.1.0.0/16".parse().unwrap()],
-        ..identity(2)
+        address: String::new(),
     };
-    let fake = FakeNode::new(watch::channel(false).1);
+    let fake = Arc::new(FakeNode {
+        heartbeat_delay: Mutex::default(),
+        open: watch::channel(false).1,
+        streamed: AtomicUsize::new(0),
+        lost: AtomicUsize::new(0),
+        called: Mutex::default(),
+    });
     let peers = [(1, "10.0.0.1:1".to_string())].into();
     let links = Links::start(&us, &peers, Arc::new(MemoryNet::default()));
     let listener = net.listen("two").await.unwrap();
@@ -570,55 +570,6 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
         let reason = greet(from, "guess").await.unwrap_err().to_string();
         assert!(reason.contains("secret"), "{reason}");
         greet(from, "secret").await.unwrap();
-    }
-}
-
-/// A network that gives every caller the same trust.
-struct Trusting(MemoryNet, Trust);
-
-impl Net for Trusting {
-    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
-        self.0.listen(address)
-    }
-
-    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
-        self.0.connect(address)
-    }
-
-    fn authenticate(
-        &self,
-        stream: Box<dyn PeerStream>,
-    ) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, Trust)>> {
-        Box::pin(async { Ok((stream, self.1)) })
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_peer_is_dialed_at_its_source_address_only_with_the_key_and_the_secret() {
-    for (learns_addresses, trust, expected) in [
-        (true, Trust::Proved, true),
-        (true, Trust::ByAddress, false),
-        (false, Trust::Proved, false),
-    ] {
-        let net = Arc::new(Trusting(MemoryNet::default(), trust));
-        // Node 2 calls from the loopback address, and its name leads nowhere.
-        let peers = [(1, "one:1".to_string()), (2, "outdated:2".to_string())].into();
-        let start = async |node, address| {
-            let us = Identity {
-                learns_addresses,
-                ..identity(node)
-            };
-            let links = Links::start(&us, &peers, net.clone());
-            let listener = net.listen(address).await.unwrap();
-            let inbound = Arc::new(Shared(FakeNode::new(watch::channel(true).1)));
-            tokio::spawn(serve(listener, us, links.clone(), inbound));
-            links
-        };
-        let (links, _other) = (start(1, "one:1").await, start(2, "127.0.0.1:2").await);
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        let link = links.get(2).unwrap();
-        assert!(link.is_calling());
-        assert_eq!(link.connected_at().is_some(), expected, "{trust:?}");
     }
 }
 

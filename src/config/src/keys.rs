@@ -185,9 +185,7 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "Further addresses of brokers. Without a cluster secret, they may connect to the peer \
              port, join as slaves, and register with `quorumlog namesrv`."),
         key("learnPeerAddresses", Local, Flag, Fixed("false"),
-            "If the name of a peer leads nowhere, the node also dials the address from which that \
-             peer has proved the cluster secret. Only the Helm chart should set it: elsewhere, a \
-             clone of a machine could acknowledge in place of the original."),
+            "Withdrawn, and has no effect. A node dials only the addresses of its configuration."),
         key("proxyProtocolFrom", Site, NETWORKS, Unset,
             "[Load balancers](../guides/deployment.md#load-balancers) whose PROXY protocol header \
              is trusted."),

@@ -25,8 +25,6 @@ pub struct Access {
     pub peers: Vec<IpNet>,
     /// The load balancers whose PROXY protocol header is trusted (`proxyProtocolFrom`).
     pub proxies: Vec<IpNet>,
-    /// Whether a peer's address may come from its own connection (`learnPeerAddresses`).
-    pub learns_peers: bool,
 }
 
 impl Access {
@@ -58,7 +56,6 @@ pub(super) fn access(source: &Source<'_>) -> Result<Access, ConfigError> {
         admins: networks(source, "adminWhitelist")?,
         peers: networks(source, "peerWhitelist")?,
         proxies: networks(source, "proxyProtocolFrom")?,
-        learns_peers: source.flag("learnPeerAddresses")?,
     })
 }
 

@@ -1,6 +1,7 @@
 """Checks the output of `helm template`."""
 
 import json
+import os
 import tomllib
 
 import pytest
@@ -118,3 +119,33 @@ def test_the_guard_can_run_wherever_the_data_nodes_can(own):
     values = group() | dict(data=dict(tolerations=shared), guard=dict(tolerations=own))
     pod = render(values)["Deployment", "mq-a-guard"]["spec"]["template"]["spec"]
     assert pod["tolerations"] == (own or shared)
+
+
+def containers_of(objects):
+    """Returns the first container of each workload."""
+    for each in objects.values():
+        spec = each["spec"].get("jobTemplate", each)["spec"]
+        if "template" in spec:
+            yield spec["template"]["spec"]["containers"][0]
+
+
+@pytest.mark.parametrize("values", [{}, SECURE, dict(recovery="a")])
+def test_every_pod_of_a_copied_release_exits(values, options):
+    def run_in(namespace, container, *arguments, status):
+        own = dict(fieldRef=dict(fieldPath="metadata.namespace"))
+        names = {each["name"]: each.get("value", "") for each in container["env"]}
+        names |= {
+            each["name"]: namespace for each in container["env"] if each.get("valueFrom") == own
+        }
+        names.pop("QUORUMLOG_CLIENT_CONFIG", None)
+        return run(options.binary, *arguments, env=os.environ | names, status=status, timeout=30)
+
+    objects = render(group(witness=True) | dict(backup=dict(claimName="backups")) | values)
+    assert "QUORUMLOG_LEARNPEERADDRESSES" not in variables(objects)
+    containers = list(containers_of(objects))
+    assert len(containers) == 4
+    for container in containers:
+        for arguments in [container["args"], ["recover", "-c", "/dev/null"]]:
+            output = run_in("trial", container, *arguments, status=1)
+            matches(output, "namespace trial, but is a copy from a release in the namespace shop")
+        run_in("shop", container, "completions", "bash", status=0)

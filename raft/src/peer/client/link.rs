@@ -9,7 +9,6 @@
 //! replicate would stay forever. The heartbeats of a stalled replica therefore wait behind its
 //! entries. If they do not arrive either, Raft's pre-vote decides whether the leader stays.
 
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -80,8 +79,6 @@ struct Signals {
     may_run: AtomicBool,
     /// Ends the dialer's backoff.
     has_called: Notify,
-    /// The source of the peer's latest connection, if the link may use it as a last candidate.
-    learned: parking_lot::Mutex<Option<IpAddr>>,
     /// The latest spare connection. It may have ended, or lead to another process.
     spare: parking_lot::Mutex<Option<Arc<Conn>>>,
 }
@@ -198,11 +195,6 @@ impl Link {
     pub(crate) fn count_accepted(&self) -> Arc<()> {
         self.signals.has_called.notify_one();
         self.accepted.clone()
-    }
-
-    /// Records the source address of a connection on which the peer has proved the cluster secret.
-    pub(crate) fn learn_address(&self, ip: IpAddr) {
-        *self.signals.learned.lock() = Some(ip.to_canonical());
     }
 
     /// Returns whether the peer has a connection to this node.
@@ -486,12 +478,13 @@ impl Dialer {
         let mut backoff = Duration::ZERO;
         let mut logged = String::new();
         let mut _exit_watch;
-        let mut failures = 0u64;
         loop {
             tokio::time::sleep(backoff.min(FIRST_BACKOFF)).await;
             let rest = backoff.saturating_sub(FIRST_BACKOFF);
             let _ = tokio::time::timeout(rest, self.signals.has_called.notified()).await;
-            let address = self.choose_address(failures % 2 == 1).await;
+            let address = self.address.borrow().clone();
+            let own = self.net.resolve(&self.us.address);
+            let _ = join(own, self.net.resolve(&address)).await;
             let mut attempt = std::pin::pin!(connect(&self.us, self.target, &*self.net, &address));
             let connected = match tokio::time::timeout(REFUSED_WITHIN, &mut attempt).await {
                 Ok(connected) => connected,
@@ -502,7 +495,6 @@ impl Dialer {
                     attempt.await
                 }
             };
-            failures = if connected.is_ok() { 0 } else { failures + 1 };
             let refused = connected
                 .as_ref()
                 .is_err_and(HandshakeError::is_no_listener);
@@ -543,24 +535,6 @@ impl Dialer {
             };
             logged = self.log_failure_once(logged, failure);
             backoff = next_backoff(backoff);
-        }
-    }
-
-    /// Looks up both names, and returns the address for the next attempt. A learned address takes
-    /// turns with the name, because a DNS cache can keep the peer's previous address.
-    async fn choose_address(&self, prefers_learned: bool) -> String {
-        let address = self.address.borrow().clone();
-        let own = self.net.resolve(&self.us.address);
-        let (_, found) = join(own, self.net.resolve(&address)).await;
-        let is_new = |ip: &IpAddr| prefers_learned && !found.iter().flatten().any(|at| at == ip);
-        let learned = self.signals.learned.lock().filter(is_new);
-        let port = address
-            .rsplit(':')
-            .next()
-            .and_then(|port| port.parse().ok());
-        match learned.zip(port) {
-            Some((ip, port)) => SocketAddr::new(ip, port).to_string(),
-            None => address,
         }
     }
 

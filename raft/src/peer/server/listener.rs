@@ -132,7 +132,7 @@ async fn connection(
     token: Arc<()>,
 ) {
     // Close without a byte: even a rejection would reveal the version, group and node id.
-    let Some((stream, trust)) = acceptor.trusted(stream, ip).await else {
+    let Some(stream) = acceptor.trusted(stream, ip).await else {
         return;
     };
     let (reader, mut writer) = tokio::io::split(stream);
@@ -163,12 +163,6 @@ async fn connection(
     };
     drop(token);
     let from = hello.from;
-    if let Some(link) = acceptor.links.get(from)
-        && acceptor.us.learns_addresses
-        && trust == Trust::Proved
-    {
-        link.learn_address(ip);
-    }
     let _counted = acceptor.links.get(from).map(|link| link.count_accepted());
     let (history, inbound) = (acceptor.us.history.clone(), acceptor.inbound.clone());
     let session = session::run(reader, writer, hello.clone(), history, inbound);
@@ -201,7 +195,7 @@ impl PeerAcceptor {
         &self,
         stream: Box<dyn PeerStream>,
         ip: IpAddr,
-    ) -> Option<(Box<dyn PeerStream>, Trust)> {
+    ) -> Option<Box<dyn PeerStream>> {
         let net = self.links.net();
         let authenticated = timeout(handshake::HANDSHAKE_TIMEOUT, net.authenticate(stream)).await;
         let (stream, trust) = match authenticated.unwrap_or_else(|late| Err(late.into())) {
@@ -220,8 +214,7 @@ impl PeerAcceptor {
         };
         let mut members = self.inbound.member_addresses();
         members.extend(self.links.all().values().map(|link| link.address()));
-        (trust == Trust::Proved || self.filter.accepts(ip, &members).await)
-            .then_some((stream, trust))
+        (trust == Trust::Proved || self.filter.accepts(ip, &members).await).then_some(stream)
     }
 
     /// Rejects a caller if this voter's link to the caller's id is connected to another process.

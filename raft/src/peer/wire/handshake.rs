@@ -72,8 +72,6 @@ pub(crate) struct Identity {
     /// If set, node ids without a link are accepted too, because slaves can join a master at any
     /// time.
     pub accepts_unknown_nodes: bool,
-    /// Whether a link may dial the source address of its peer's connection.
-    pub learns_addresses: bool,
     /// Networks that may connect, in addition to this machine and the members.
     pub whitelist: Vec<ipnet::IpNet>,
 }

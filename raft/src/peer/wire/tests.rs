@@ -162,7 +162,6 @@ async fn add_handshakes(samples: &mut Samples) {
         lease: Duration::from_millis(300),
         history: Default::default(),
         accepts_unknown_nodes: false,
-        learns_addresses: false,
         whitelist: Vec::new(),
         address: String::new(),
     };

@@ -13,7 +13,6 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
     let (group, listen) = (&config.group, config.peer_listen());
     RaftConfig {
         peer_whitelist: config.access.peer_networks(),
-        learns_peer_addresses: config.access.learns_peers,
         is_witness: config.is_witness,
         epoch_payload: begin_epoch_payload,
         segment_bytes: config.segment_bytes,

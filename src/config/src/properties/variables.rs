@@ -10,12 +10,14 @@ use crate::keys;
 
 const PREFIX: &str = "QUORUMLOG_";
 /// The variables of the command-line tools and of the test harness, without the prefix.
-const NOT_KEYS: [&str; 8] = [
+const NOT_KEYS: [&str; 10] = [
     "ACCESS_KEY",
     "SECRET_KEY",
     "CLIENT_CONFIG",
     "CHAOS_OWNER",
     "OLDER",
+    "POD_NAMESPACE",
+    "RELEASE_NAMESPACE",
     "SABOTAGE",
     "STATIC",
     "TEST_LEVEL",

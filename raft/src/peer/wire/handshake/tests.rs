@@ -8,7 +8,6 @@ fn us() -> Identity {
         lease: Duration::from_millis(300),
         history: Default::default(),
         accepts_unknown_nodes: false,
-        learns_addresses: false,
         whitelist: Vec::new(),
         address: String::new(),
     }
