@@ -22,21 +22,30 @@ quorumlog/group: {{ .group.name | quote }}
 {{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
 
-{{/* The groups as a JSON array, with their defaults, object names and addresses. */}}
+{{/*
+The groups as a JSON array, with their defaults, object names and addresses. `peers` has the Service
+of each voter. `podPeers` has the names of the pods, and only identifies the voters: the charts of all
+versions compare it in an upgrade or a return.
+*/}}
 {{- define "quorumlog.groups" }}
   {{- $groups := list }}
   {{- $domain := include "quorumlog.domain" . }}
   {{- range $index, $group := deepCopy .Values.groups }}
     {{- $name := printf "%s-%s" $.Release.Name .name | lower | replace "_" "-" }}
     {{- $voters := .voters | default 3 | int }}
+    {{- $pods := list }}
     {{- $hosts := list }}
     {{- $peers := list }}
+    {{- $podPeers := list }}
     {{- range $id := until $voters }}
-      {{- if and $group.witness (eq $id 2) }}
-        {{- $peers = append $peers (printf "n2-%s-witness-0.%s:40911" $name $domain) }}
-      {{- else }}
-        {{- $hosts = append $hosts (printf "%s-%d.%s" $name $id $domain) }}
-        {{- $peers = append $peers (printf "n%d-%s:40911" $id (last $hosts)) }}
+      {{- $isWitness := and (not (empty $group.witness)) (eq $id 2) }}
+      {{- $pod := printf "%s-%s" $name (ternary "witness-0" (toString $id) $isWitness) }}
+      {{- $host := printf "%s-node.%s.svc" $pod $.Release.Namespace }}
+      {{- $pods = append $pods $pod }}
+      {{- $peers = append $peers (printf "n%d-%s:40911" $id $host) }}
+      {{- $podPeers = append $podPeers (printf "n%d-%s.%s:40911" $id $pod $domain) }}
+      {{- if not $isWitness }}
+        {{- $hosts = append $hosts $host }}
       {{- end }}
     {{- end }}
     {{- $ports := dict "broker" 10911 "grpc" 8081 "namesrv" 9876 }}
@@ -48,6 +57,7 @@ quorumlog/group: {{ .group.name | quote }}
     {{- $host := dig "external" "host" (printf "%s.%s.svc" $name $.Release.Namespace) $group }}
     {{- $groups = append $groups (merge $group (dict
       "objectName" $name "voters" $voters "dataHosts" $hosts "peers" (join ";" $peers)
+      "pods" $pods "podPeers" (join ";" $podPeers)
       "host" $host "ports" $ports "isNameServer" (lt $index 2)
       "recovery" (eq .name $.Values.recovery))) }}
   {{- end }}

@@ -43,7 +43,7 @@ spec:
                 - /var/lib/quorumlog/store
                 - /backup/{{ .objectName }}
                 - --keep={{ $backup.keep }}
-                - --broker={{ first .dataHosts }}:10911
+                - --broker={{ $source }}.{{ include "quorumlog.domain" $ }}:10911
               resources: {{- toYaml $backup.resources | nindent 16 }}
               env: {{- include "quorumlog.commonVariables" $ | nindent 16 }}
               volumeMounts:

@@ -10,8 +10,7 @@ spec:
   ports:
     - {name: namesrv, port: 9876, targetPort: namesrv}
 ---
-# The names of the pods. A pod becomes ready only after it has reached its peers, so the names must
-# resolve before that.
+# The names of the pods, which commands use. They must resolve before a pod is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,6 +24,28 @@ spec:
     - {name: peer, port: 40911}
     - {name: http, port: 5557}
 {{- range $group := include "quorumlog.groups" . | fromJsonArray }}
+{{- range .pods }}
+---
+# The address at which other nodes reach one pod. It outlives the pod, so a DNS cache cannot hold an
+# outdated address. A pod becomes ready only after it has reached its peers.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ . }}-node
+  labels: {{- include "quorumlog.labels" $ | nindent 4 }}
+    app.kubernetes.io/component: node-address
+  annotations:
+    # During a return to the chart of 1.2.0, the pods that have not restarted still dial this address.
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false
+spec:
+  publishNotReadyAddresses: true
+  selector: {{- include "quorumlog.selector" $ | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ . }}
+  ports:
+    - {name: peer, port: 40911}
+    - {name: namesrv, port: 9876}
+{{- end }}
 ---
 # The group address, unless the group has an external Service.
 apiVersion: v1

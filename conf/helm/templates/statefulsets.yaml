@@ -13,7 +13,7 @@ metadata:
   name: {{ $group.objectName }}{{ if not $isData }}-witness{{ end }}
   labels: {{- include "quorumlog.labels" $ | nindent 4 }}
   annotations:
-    quorumlog/peers: {{ $group.peers }}
+    quorumlog/peers: {{ $group.podPeers }}
 spec:
   {{- if $isData }}
   # Scaling does not change the voters.

@@ -29,6 +29,9 @@
     {{- fail (printf "%s has a witness. Set voters to 3" .name) }}
   {{- end }}
   {{- $own := list .objectName (print .objectName "-witness") (print .objectName "-external") }}
+  {{- range .pods }}
+    {{- $own = append $own (print . "-node") }}
+  {{- end }}
   {{- range .ports }}
     {{- $own = append $own (printf "%s:%v" $group.host .) }}
   {{- end }}
@@ -56,8 +59,8 @@
     {{- end }}
   {{- end }}
   {{- $installed := lookup "apps/v1" "StatefulSet" $.Release.Namespace .objectName }}
-  {{- $peers := dig "metadata" "annotations" "quorumlog/peers" .peers $installed }}
-  {{- if not (hasPrefix $peers .peers) }}
+  {{- $peers := dig "metadata" "annotations" "quorumlog/peers" .podPeers $installed }}
+  {{- if not (hasPrefix $peers .podPeers) }}
     {{- fail (printf "%s cannot lose or replace a voter. Restore voters and witness" .name) }}
   {{- end }}
 {{- end }}

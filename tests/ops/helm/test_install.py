@@ -143,7 +143,8 @@ class Release:
         self.admin("send orders inside -n mq.shop.svc:9876")
         self.admin("send orders inside --broker mq-broker-b.shop.svc:10911")
         assert "witness" not in kubectl(
-            "get endpointslices -l kubernetes.io/service-name!=mq-nodes -o json"
+            "get endpointslices -o json -l",
+            "kubernetes.io/service-name!=mq-nodes,app.kubernetes.io/component!=node-address",
         )
 
     def an_outsider_reaches_every_address_of_its_routes(self, pod_ip):

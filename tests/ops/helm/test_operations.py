@@ -7,12 +7,12 @@ import time
 import pytest
 
 from clients.traffic import PLAIN, Traffic, after, wait_for_progress
-from harness import ROOT, admin
+from harness import admin
 from harness.kubernetes import api, kubectl, pods
 from harness.ledger import Ledger, Send, longest_pause
 from harness.processes import Server, quorumlog, run, shell
 from harness.waiting import matches, patiently, repeating, wait_for, wait_for_text
-from ops.helm.chart import CHART, SMALL, in_pod, upgrade, wait_until_healthy
+from ops.helm.chart import CHART, SMALL, commands, in_pod, upgrade, wait_until_healthy
 
 pytestmark = pytest.mark.clients("java-5")
 
@@ -20,13 +20,6 @@ NAME_SERVER = "mq.shop.svc:9876"
 GROUP_ADDRESS = "mq-broker-a.shop.svc:10911"
 TOPIC = "java-5-plain"
 DNS_CACHE_SECONDS = 30
-
-
-def commands(heading):
-    """Returns the shell blocks in a section of the guide."""
-    guide = (ROOT / "docs/guides/kubernetes.md").read_text()
-    section = matches(guide, rf"\n#+ {heading}\n(.*?)(\n#+ |$)")[1]
-    return re.findall(r"(?s)```sh\n(.*?)```", section)
 
 
 class Release:
@@ -151,12 +144,11 @@ def clients_get_the_refusal_while_two_pods_are_gone(release):
 
 
 def the_dns_cache_adds_no_outage(release):
-    *gone, _ = release.roles()
     begun = time.time()
-    kubectl("delete pod", *(pod.name for pod in gone))
+    kubectl("delete pod", *pods())
     release.check()
     pause = longest_pause([event.ended for event in release.acknowledged()], begun, time.time())
-    print(f"after the deletion of two pods, sends paused for {pause:.1f} s")
+    print(f"after the deletion of all pods, sends paused for {pause:.1f} s")
     assert pause < DNS_CACHE_SECONDS / 2
 
 

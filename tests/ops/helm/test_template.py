@@ -149,3 +149,20 @@ def test_every_pod_of_a_copied_release_exits(values, options):
             output = run_in("trial", container, *arguments, status=1)
             matches(output, "namespace trial, but is a copy from a release in the namespace shop")
         run_in("shop", container, "completions", "bash", status=0)
+
+
+def test_nodes_dial_a_service_for_each_pod_and_the_voters_keep_their_annotation():
+    objects = render(dict(groups=[dict(name="a", witness=True), dict(name="b", voters=1)]))
+    pods = ["mq-a-0", "mq-a-1", "mq-a-witness-0"]
+
+    def peers(suffix):
+        return ";".join(f"n{number}-{pod}{suffix}:40911" for number, pod in enumerate(pods))
+
+    assert variables(objects)["QUORUMLOG_DLEGERPEERS"] == peers("-node.shop.svc")
+    servers = [f"{pod}-node.shop.svc:9876" for pod in ["mq-a-0", "mq-a-1", "mq-b-0"]]
+    assert variables(objects)["QUORUMLOG_NAMESRVADDR"] == ";".join(servers)
+    annotations = objects["StatefulSet", "mq-a"]["metadata"]["annotations"]
+    assert annotations["quorumlog/peers"] == peers(".mq-nodes.shop.svc")
+    for pod in pods:
+        selector = objects["Service", f"{pod}-node"]["spec"]["selector"]
+        assert selector["statefulset.kubernetes.io/pod-name"] == pod
