@@ -167,10 +167,12 @@ def a_second_group_denies_no_topic(release):
         # The old group is slow to restart with the new list of name servers.
         hold_back(3)
         upgrade("-f", release.values)
-        kubectl("rollout status statefulset/mq-broker-b")
-        time.sleep(20)
+        wait_for_text(lambda: kubectl("logs mq-broker-b-0"), "this name server refuses clients")
+        time.sleep(10)
+        assert set(answers) == {""}
         hold_back(0)
-        kubectl("rollout status statefulset/mq-broker-a")
+        for group in "ab":
+            kubectl(f"rollout status statefulset/mq-broker-{group}")
         wait_until_healthy("2 of 2 broker groups")
     print(f"{answers.count('')} of {len(answers)} route requests succeeded")
     assert not [answer for answer in answers if "code 17" in answer]

@@ -91,9 +91,20 @@ impl Server {
     }
 
     async fn with(lines: &str) -> Server {
+        Server::of(config(lines)).await
+    }
+
+    /// Starts the only voter of a group. Unlike a master, it does not wait for its name servers.
+    pub async fn voter_with(lines: &str) -> Server {
+        let mut config = config(lines);
+        config.role = None;
+        Server::of(config).await
+    }
+
+    async fn of(config: Config) -> Server {
         let (net, files) = (MemoryNet::default(), FaultyFiles::new(1));
         let env = Env::in_memory(files.clone(), &net);
-        let server = Server::launch(config(lines), env, files, &net).await;
+        let server = Server::launch(config, env, files, &net).await;
         until("the node is leader", || {
             let cluster = &server.node.cluster;
             cluster.accepts(WriteKind::State) && cluster.freshness() == Freshness::Current

@@ -300,6 +300,12 @@ impl Site {
             "/readyz" if node.cluster.is_stopping() => {
                 Err(unavailable("not ready: this node is stopping"))
             }
+            // A pod has one readiness for all Services, including that of the name servers.
+            "/readyz" if query.text("for") == "response" && node.naming.refuses_clients() => {
+                Err(unavailable(
+                    "not ready: this name server waits for other broker groups to register",
+                ))
+            }
             "/readyz" => ready(&*self.history.group(&node).await, query.text("for")),
             "/status.json" => as_json(&*self.history.group(&node).await),
             "/page/now" => as_json(&self.history.with_group(&node).await),
@@ -518,6 +524,24 @@ mod tests {
             assert!(!passes(probe).await, "{probe}");
         }
         assert!(passes("/livez").await);
+    }
+
+    #[tokio::test(start_paused = true, crate = "seeded_tokio")]
+    async fn a_node_is_not_ready_for_responses_while_its_name_server_refuses_clients() {
+        for (port, is_ready_at_once) in [(9876, false), (0, true)] {
+            let keys = format!("namesrvAddr=127.0.0.1:2\nnamesrvListenPort={port}");
+            let (server, site) = (Server::voter_with(&keys).await, site("127.0.0.1:1"));
+            site.node.get_or_init(|| server.node.clone());
+            let passes = async |kind: &str| {
+                let request = Request::get(format!("/readyz?for={kind}"));
+                let request = request.body(()).unwrap();
+                site.route(&request, Caller::NODE).await.is_ok()
+            };
+            assert_eq!(passes("response").await, is_ready_at_once, "port {port}");
+            assert!(passes("replica").await);
+            tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+            assert!(passes("response").await);
+        }
     }
 
     #[test]
