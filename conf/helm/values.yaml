@@ -49,6 +49,7 @@ monitoring:
   # The labels by which Prometheus selects the PodMonitor, the Probes and the PrometheusRule.
   labels: {}
   # Creates a PrometheusRule: --set-file monitoring.rules=conf/alerts.yml
+  # The chart adds alerts on its guards and backup jobs, which need kube-state-metrics.
   rules: ""
   # Creates a ConfigMap for Grafana's sidecar: --set-file monitoring.dashboard=conf/grafana.json
   dashboard: ""
@@ -70,6 +71,9 @@ backup:
   schedule: "0 3 * * *"
   # The number of backups of each group. The claim needs room for one more.
   keep: 7
+  # The age of the last successful backup at which QuorumlogBackupIsOld fires.
+  alertAfterHours: 30
+  # Add limits if a quota demands them.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
   labels: {}
@@ -111,8 +115,12 @@ witness:
 
 # The pod that holds a drain while a voter of its group is not in sync.
 guard:
+  # Without the guard, a drain can evict a voter while another one runs but is not in sync.
+  enabled: true
+  # A quota on limits rejects a pod without them.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
+    limits: {cpu: 200m, memory: 128Mi}
   labels: {}
   annotations: {}
   nodeSelector: {}

@@ -45,12 +45,20 @@ pub(super) struct Identity {
 impl Identity {
     /// Reads the identity from `file` and from the environment, and keeps it for this process.
     pub fn load(file: Option<PathBuf>) -> Result<(), CliError> {
+        let identity = Identity::read(file, |warning| eprintln!("warning: {warning}"))?;
+        IDENTITY.get_or_init(|| identity);
+        Ok(())
+    }
+
+    /// Returns the identity that `file` and the environment describe now. Passes each warning
+    /// about the file to `warn`.
+    pub fn read(file: Option<PathBuf>, warn: impl Fn(&str)) -> Result<Identity, CliError> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let file = file.or_else(|| variable("QUORUMLOG_CLIENT_CONFIG").map(PathBuf::from));
         let config = file.as_deref().map(ClientConfig::load).transpose();
         let config = config.map_err(CliError::of)?.unwrap_or_default();
         for warning in &config.warnings {
-            eprintln!("warning: {warning}");
+            warn(warning);
         }
         let credentials = match ["QUORUMLOG_ACCESS_KEY", "QUORUMLOG_SECRET_KEY"].map(variable) {
             [None, None] => config.credentials,
@@ -67,13 +75,12 @@ impl Identity {
         };
         let tls = config.tls.as_ref().map(tls::connector).transpose();
         let tls = tls.map_err(CliError::of)?;
-        IDENTITY.get_or_init(|| Identity {
+        Ok(Identity {
             credentials,
             tls,
             file,
             name_servers: config.name_servers,
-        });
-        Ok(())
+        })
     }
 
     /// Returns the loaded identity. It is anonymous if none was loaded.
@@ -87,6 +94,11 @@ impl Identity {
             Some(tls) => SecureNet::of_tool(Env::real().net, tls.clone()),
             None => Env::real().net,
         }
+    }
+
+    /// Returns a connector with this identity.
+    pub fn connector(&self, timeout: Duration) -> Connector {
+        Connector::new(self.net(), timeout).with_credentials(self.credentials.clone())
     }
 
     /// Returns the network of a command that runs on a node's machine. The cluster secret replaces
@@ -108,8 +120,7 @@ impl Identity {
 
 /// Returns a connector with the identity of this process.
 pub(super) fn connector(timeout: Duration) -> Connector {
-    let identity = Identity::get();
-    Connector::new(identity.net(), timeout).with_credentials(identity.credentials.clone())
+    Identity::get().connector(timeout)
 }
 
 /// Returns `NAMESRV_ADDR` as RocketMQ's tools do, or the client file's list, or [`NAMESRV`].

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::client::{connector, group_report};
+use super::client::{Identity, group_report};
 use super::error::{CliError, CliResult};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -27,7 +27,12 @@ pub(super) struct GuardArgs {
 
 /// Returns the reason why no voter of the group at `broker` may stop, if there is one.
 fn obstacle(broker: &str) -> Option<String> {
-    match group_report(&connector(TIMEOUT), broker) {
+    // A mounted Secret changes without a restart. An outdated login would hold every drain.
+    let identity = match Identity::read(Identity::get().file.clone(), |_| ()) {
+        Ok(identity) => identity,
+        Err(error) => return Some(error.to_string()),
+    };
+    match group_report(&identity.connector(TIMEOUT), broker) {
         Ok(report) => (!report.can_spare_any_voter()).then_some(report.health.summary),
         Err(error) => Some(error.to_string()),
     }

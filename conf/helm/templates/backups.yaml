@@ -18,6 +18,8 @@ spec:
     metadata:
       labels: {{- include "quorumlog.toolLabels" $job | nindent 8 }}
     spec:
+      # Even a finished pod prevents the deletion of the node's claim, so the node could not refill.
+      ttlSecondsAfterFinished: 60
       template:
         metadata:
           labels: {{- include "quorumlog.toolLabels" $job | nindent 12 }}
@@ -27,7 +29,8 @@ spec:
           annotations: {{ toJson $backup.annotations }}
         spec:
           {{- include "quorumlog.pod" $job | nindent 10 }}
-          restartPolicy: Never
+          # With Never, a failed pod would hold the claim while its successor waits for the node.
+          restartPolicy: OnFailure
           terminationGracePeriodSeconds: 1
           # Only the pods of one worker can share a volume.
           affinity:

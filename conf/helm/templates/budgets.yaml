@@ -2,6 +2,7 @@
 {{- if gt (int .voters) 1 }}
 {{- $pods := merge (deepCopy $.Values.guard) (pick $.Values.data "tolerations") }}
 {{- $guard := dict "root" $ "group" $group "role" "guard" "pods" $pods }}
+{{- $hasGuard := dig "enabled" true $.Values.guard }}
 ---
 # The budget counts the data nodes, the witness and the guard, and spares one of them.
 apiVersion: policy/v1
@@ -11,7 +12,7 @@ metadata:
   labels: {{- include "quorumlog.labels" $ | nindent 4 }}
 spec:
   # maxUnavailable would not count a witness whose pod does not exist.
-  minAvailable: {{ .voters }}
+  minAvailable: {{ sub .voters (ternary 0 1 $hasGuard) }}
   # After the eviction of a voter, the unready guard must not hold the rest of the drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
@@ -19,7 +20,10 @@ spec:
       app.kubernetes.io/instance: {{ $.Release.Name | quote }}
       quorumlog/group: {{ .name | quote }}
     matchExpressions:
-      - {key: app.kubernetes.io/name, operator: In, values: [quorumlog, quorumlog-guard]}
+      - key: app.kubernetes.io/name
+        operator: In
+        values: [quorumlog{{ if $hasGuard }}, quorumlog-guard{{ end }}]
+{{- if $hasGuard }}
 ---
 # A node that is cut off stays ready, so that its clients receive a refusal. The guard is ready only
 # while every voter is in sync.
@@ -44,6 +48,16 @@ spec:
     spec:
       {{- include "quorumlog.pod" $guard | nindent 6 }}
       terminationGracePeriodSeconds: 1
+      # The pods of a dead worker count as ready for a while. A guard elsewhere closes at once.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "quorumlog.selector" $ | nindent 20 }}
+                    quorumlog/group: {{ .name | quote }}
       containers:
         - {{ include "quorumlog.container" $ | indent 10 | trim }}
           args: {{ include "quorumlog.guardArgs" $guard }}
@@ -57,5 +71,6 @@ spec:
           volumeMounts: [{name: secret, mountPath: /run/secrets/quorumlog, readOnly: true}]
       volumes: {{- include "quorumlog.loginVolume" $ | nindent 8 }}
       {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -86,7 +86,7 @@ class Release:
         return matches(self.follow(script), r"(/backup/\S+) is a verified backup")[1]
 
     def leave_job(self, pattern):
-        """Runs a backup as the schedule does. The job and its pod remain."""
+        """Runs a backup as the schedule does. The job and its pod remain for a minute."""
         kubectl("create job nightly --from=cronjob/mq-broker-a-backup")
         wait_for_text(lambda: kubectl("logs -l job-name=nightly"), pattern)
 
@@ -180,12 +180,36 @@ def a_second_group_denies_no_topic(release):
     release.check()
 
 
+def the_guard_runs_under_a_quota_and_can_be_turned_off(release):
+    kubectl("create quota limits --hard=limits.memory=64Gi,limits.cpu=64")
+    wait_for_text(lambda: kubectl("get quota limits"), "limits.memory: ")
+    kubectl("delete pod -l app.kubernetes.io/name=quorumlog-guard")
+    kubectl(
+        "wait --for=condition=Ready --timeout=90s pod -l app.kubernetes.io/name=quorumlog-guard"
+    )
+    kubectl("delete quota limits")
+    upgrade("-f", release.values, "--set=guard.enabled=false")
+    wait_for(lambda: pods("app.kubernetes.io/name=quorumlog-guard"), {})
+    release.settle()
+    upgrade("-f", release.values)
+    kubectl("rollout status deployment/mq-broker-a-guard")
+    release.settle()
+
+
 def test_outages(release):
+    the_guard_runs_under_a_quota_and_can_be_turned_off(release)
     a_drain_waits_while_a_follower_is_cut_off(release)
     a_follower_that_is_cut_off_from_the_leader_leaves_the_service(release)
     clients_get_the_refusal_while_two_pods_are_gone(release)
     the_dns_cache_adds_no_outage(release)
     a_second_group_denies_no_topic(release)
+
+
+def the_first_node_refills_after_a_backup(release):
+    release.leave_job("is a verified backup")
+    release.lose_volumes(0)
+    kubectl("wait --for=delete --timeout=3m job/nightly")
+    release.check()
 
 
 def the_last_volume_recovers_the_group(release):
@@ -228,6 +252,7 @@ def a_backup_restores_the_group_after_the_loss_of_all_volumes(release):
 
 
 def test_recoveries(release):
+    the_first_node_refills_after_a_backup(release)
     the_last_volume_recovers_the_group(release)
     a_backup_restores_the_group_after_the_loss_of_all_volumes(release)
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import tomllib
 
 import pytest
@@ -166,3 +167,29 @@ def test_nodes_dial_a_service_for_each_pod_and_the_voters_keep_their_annotation(
     for pod in pods:
         selector = objects["Service", f"{pod}-node"]["spec"]["selector"]
         assert selector["statefulset.kubernetes.io/pod-name"] == pod
+
+
+def test_the_guard_has_limits_and_avoids_the_workers_of_its_voters():
+    objects = render(group())
+    pod = objects["Deployment", "mq-a-guard"]["spec"]["template"]["spec"]
+    assert set(pod["containers"][0]["resources"]["limits"]) == {"cpu", "memory"}
+    [rule] = pod["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]
+    avoided = rule["podAffinityTerm"]["labelSelector"]["matchLabels"]
+    voter = objects["StatefulSet", "mq-a"]["spec"]["template"]["metadata"]["labels"]
+    assert avoided.items() <= voter.items()
+
+
+def test_without_the_guard_the_budget_spares_one_voter():
+    objects = render(group() | dict(guard=dict(enabled=False), monitoring=dict(rules="groups: []")))
+    assert not {("Deployment", "mq-a-guard"), ("PrometheusRule", "mq-workloads")} & set(objects)
+    budget = objects["PodDisruptionBudget", "mq-a"]["spec"]
+    assert budget["minAvailable"] == 2
+    assert budget["selector"]["matchExpressions"][0]["values"] == ["quorumlog"]
+
+
+def test_alerts_report_a_stuck_guard_and_failed_backups(tmp_path):
+    values = dict(backup=dict(claimName="backups"), monitoring=dict(rules="groups: []"))
+    rules = render(group() | values)["PrometheusRule", "mq-workloads"]["spec"]
+    (tmp_path / "alerts.yml").write_text(json.dumps(rules))
+    shutil.copy(SMALL.with_name("alerts.test.yml"), tmp_path)
+    run("promtool", "test", "rules", "alerts.test.yml", cwd=tmp_path)
