@@ -30,6 +30,7 @@ WORKERS = ["10.0.0.11", "10.0.0.12", "10.0.0.13"]
 POD_NETWORK = "10.244.0.0/16"
 SERVICE_NETWORK = "10.96.0.0/16"
 IMAGE = "images.test/quorumlog:test"
+OLDER_IMAGE = "images.test/quorumlog:older"
 PAUSE_IMAGE = "images.test/pause:test"
 CORE = "/api/v1/namespaces/shop"
 # As in kubeadm's file, answers are cached for 30 s. So are negative answers.
@@ -97,13 +98,21 @@ def kubectl(words, *more, **options):
     return run("kubectl", *words.split(), *more, **options)
 
 
+def create_namespace(name):
+    labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+    api("/api/v1/namespaces", "POST", metadata=dict(name=name, labels=labels))
+
+
 def secret(name):
     data = api(f"{CORE}/secrets/{name}")["data"]
     return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
 
-def write_images(folder, binary):
-    """Writes the pause image and the last stage of the Containerfile, as `docker save` would."""
+def write_images(folder, binaries):
+    """Writes the pause image and the last stage of the Containerfile, as `docker save` would.
+
+    `binaries` maps the names of images to programs. A dynamic program gets its libraries.
+    """
     text = (ROOT / "conf/packaging/Containerfile").read_text().rpartition("FROM")[2]
     steps = dict(re.findall(r"(?m)^(\w+) (.*)", text))
     node = dict(Entrypoint=json.loads(steps["ENTRYPOINT"]), User=steps["USER"])
@@ -111,12 +120,14 @@ def write_images(folder, binary):
     pause = dict(Entrypoint=["/pause", "-P"])
     manifest = []
     folder.mkdir()
-    for number, (name, program, config) in enumerate(
-        [(IMAGE, binary, node), (PAUSE_IMAGE, TOOLS / "debian/usr/bin/catatonit", pause)]
-    ):
+    images = [(name, binary, node) for name, binary in binaries.items()]
+    images.append((PAUSE_IMAGE, TOOLS / "debian/usr/bin/catatonit", pause))
+    for number, (name, program, config) in enumerate(images):
         layer, description = folder / f"{number}.tar", folder / f"{number}.json"
         with tarfile.open(layer, "w", dereference=True) as archive:
             archive.add(program, config["Entrypoint"][0].lstrip("/"))
+            for library in re.findall(r"(/\S+) \(0x", run("ldd", program, status=None)):
+                archive.add(library, library.lstrip("/"))
         digest = hashlib.sha256(layer.read_bytes()).hexdigest()
         rootfs = dict(type="layers", diff_ids=[f"sha256:{digest}"])
         write_json(description, architecture="amd64", os="linux", config=config, rootfs=rootfs)
@@ -205,8 +216,8 @@ class Pod:
         self.is_ready = conditions.get("Ready") == "True" and not is_leaving
 
 
-def pods(selector="app.kubernetes.io/name=quorumlog"):
-    items = api(f"{CORE}/pods?labelSelector={selector}")["items"]
+def pods(selector="app.kubernetes.io/name=quorumlog", namespace="shop"):
+    items = api(f"/api/v1/namespaces/{namespace}/pods?labelSelector={selector}")["items"]
     return {pod.name: pod for pod in map(Pod, items)}
 
 
@@ -249,8 +260,7 @@ class Cluster:
             --kubelet-preferred-address-types=InternalIP""")
         self.daemon("kubectl proxy")
         patiently(lambda: api("/api/v1/namespaces/default/services/kubernetes"), 300)
-        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
-        api("/api/v1/namespaces", "POST", metadata=dict(name="shop", labels=labels))
+        create_namespace("shop")
         common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
         self.daemon(f"kube-controller-manager {common}")
         # The scheduler can miss that a claim was bound, and would try again after five minutes.
@@ -258,9 +268,11 @@ class Cluster:
         (self.out / "Corefile").write_text(COREFILE)
         self.daemon("coredns")
 
-    def start(self):
+    def start(self, older=None):
+        """Starts the cluster. The program `older` becomes `OLDER_IMAGE`."""
         self.start_control_plane()
-        images = write_images(self.out / "store/images", os.environ["QUORUMLOG"])
+        binaries = {IMAGE: os.environ["QUORUMLOG"]} | ({OLDER_IMAGE: older} if older else {})
+        images = write_images(self.out / "store/images", binaries)
         for worker in self.workers:
             worker.start(self.workers, images)
         shell(f"""echo 1 >/proc/sys/net/ipv4/ip_forward
@@ -270,16 +282,22 @@ class Cluster:
         self.add_volumes(20, "100Gi")
         wait_for(lambda: kubectl("get nodes").count(" Ready "), len(WORKERS), 300)
 
-    def add_volumes(self, count, size, mode="ReadWriteOnce"):
-        """Adds volumes that every worker can mount. A volume is used by only one claim."""
+    def add_volumes(self, count, size, mode="ReadWriteOnce", **more):
+        """Adds volumes that every worker can mount, and returns their folders.
+
+        A volume is used by only one claim. `more` adds to the specification of each volume.
+        """
+        folders = []
         anywhere = dict(key="kubernetes.io/hostname", operator="Exists")
         affinity = dict(required=dict(nodeSelectorTerms=[dict(matchExpressions=[anywhere])]))
         for _ in range(count):
             folder = self.out / f"store/volumes/{uuid.uuid4()}"
             folder.mkdir(parents=True)
             spec = dict(capacity=dict(storage=size), accessModes=[mode], nodeAffinity=affinity)
-            spec |= dict(local=dict(path=str(folder)))
+            spec |= dict(local=dict(path=str(folder)), **more)
             api("/api/v1/persistentvolumes", "POST", metadata=dict(name=folder.name), spec=spec)
+            folders.append(folder)
+        return folders
 
     def add_shared_claim(self, name):
         self.add_volumes(1, "1Ti", "ReadWriteMany")
@@ -304,6 +322,6 @@ class Cluster:
         worker.shell("nft delete table ip cut")
 
     def remove(self):
-        print(kubectl("get pods,pvc,pdb,events -o wide --request-timeout=10s", status=None))
+        print(kubectl("get pods,pvc,pdb,events -A -o wide --request-timeout=10s", status=None))
         for worker in self.workers:
             worker.remove()

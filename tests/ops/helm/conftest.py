@@ -1,7 +1,6 @@
 import pytest
 
 from harness import kubernetes
-from harness.processes import run
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -11,11 +10,9 @@ def programs():
 
 @pytest.fixture
 def cluster(network, options):
-    if "=>" in run("ldd", options.binary, status=None):
-        pytest.fail("pass the result of conf/packaging/build-static as --binary", pytrace=False)
     cluster = kubernetes.Cluster(network)
     try:
-        cluster.start()
+        cluster.start(options.older)
         yield cluster
     finally:
         cluster.remove()
