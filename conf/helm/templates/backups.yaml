@@ -20,6 +20,8 @@ spec:
     spec:
       # Even a finished pod prevents the deletion of the node's claim, so the node could not refill.
       ttlSecondsAfterFinished: 60
+      # The retries outlast a restart of the node. They hold the claim too.
+      backoffLimit: 4
       template:
         metadata:
           labels: {{- include "quorumlog.toolLabels" $job | nindent 12 }}

@@ -212,6 +212,19 @@ def the_first_node_refills_after_a_backup(release):
     release.check()
 
 
+def the_first_node_refills_after_a_failing_backup(release):
+    [folder] = release.out.glob("store/volumes/*/mq-broker-a")
+    mode = folder.stat().st_mode
+    folder.chmod(0)
+    release.leave_job("cannot write to /backup")
+    begun = time.time()
+    release.lose_volumes(0)
+    kubectl("wait --for=delete --timeout=5m job/nightly")
+    folder.chmod(mode)
+    release.check()
+    print(f"the node had refilled {time.time() - begun:.0f} s after the loss of its volume")
+
+
 def the_last_volume_recovers_the_group(release):
     release.lose_volumes(1, 2)
     status = wait_for_text(lambda: in_pod("status", status=None), ".*have lost their data.*")[0]
@@ -253,6 +266,7 @@ def a_backup_restores_the_group_after_the_loss_of_all_volumes(release):
 
 def test_recoveries(release):
     the_first_node_refills_after_a_backup(release)
+    the_first_node_refills_after_a_failing_backup(release)
     the_last_volume_recovers_the_group(release)
     a_backup_restores_the_group_after_the_loss_of_all_volumes(release)
 
