@@ -85,6 +85,13 @@ pub(crate) trait NameServer: Send + Sync + 'static {
     }
 }
 
+impl Naming {
+    /// Returns whether the node runs a name server that does not serve routes yet.
+    pub fn refuses_clients(&self) -> bool {
+        self.config.namesrv_port != 0 && !self.is_warm()
+    }
+}
+
 impl NameServer for Naming {
     fn port(&self) -> u16 {
         self.config.namesrv_port

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 use super::registry::Registry;
 use super::relayed::RelayedTopics;
-use super::server::NameServer;
 use crate::handlers::context::{Context, impl_feature};
 
 pub(crate) struct Naming {
@@ -45,10 +44,5 @@ impl Naming {
             relayed: Mutex::default(),
             context,
         }
-    }
-
-    /// Returns whether the node runs a name server that does not serve routes yet.
-    pub fn refuses_clients(&self) -> bool {
-        self.config.namesrv_port != 0 && !self.is_warm()
     }
 }
