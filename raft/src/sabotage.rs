@@ -344,6 +344,8 @@ registry! {
     ConflictBisected = "conflict-bisected";
     /// A response on the spare connection counts although it comes from another process.
     SpareOfTwin = "spare-of-twin";
+    /// A voter accepts the copy of a node as soon as the original is down.
+    CopyForgotten = "copy-forgotten";
     /// A leader keeps sending entries to a replica that does not respond to earlier entries.
     OverdueIgnored = "overdue-ignored";
     /// A refill keeps its rate although it fills the leader's link.

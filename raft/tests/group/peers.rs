@@ -98,6 +98,41 @@ async fn a_second_process_with_the_id_of_a_connected_voter_is_rejected() {
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn a_copy_of_a_voter_does_not_lead_while_its_original_is_down() {
+    const COPY: u64 = 9;
+    let mut cluster = Cluster::start(3).await;
+    cluster.acknowledge(b"before").await;
+    cluster.all_applied(1).await;
+    let leader = cluster.leader().await;
+    let mut copy = cluster.config(leader);
+    let mut cp = std::process::Command::new("cp");
+    let original = std::mem::replace(&mut copy.dir, cluster.dir.path().join("copy"));
+    assert!(
+        cp.arg("-r")
+            .args([&original, &copy.dir])
+            .status()
+            .unwrap()
+            .success()
+    );
+    copy.listen = format!("127.0.0.1:{COPY}");
+    cluster.start_node_with(COPY, copy).await;
+    sleep(Duration::from_secs(5)).await;
+
+    // The copy is the only candidate that the other voters can reach.
+    let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
+    cluster.cuts.isolate(leader);
+    cluster.cuts.cut_off(others[0], others[1]);
+    sleep(Duration::from_secs(15)).await;
+    assert_ne!(cluster.role(COPY), Role::Leader, "the copy leads");
+    cluster.cuts.heal();
+    cluster.stop_node(leader).await;
+    cluster.start_node(leader).await;
+    cluster.stop_node(others[0]).await;
+    let next = cluster.leader_among(&[leader, others[1]]).await;
+    cluster.write(next, b"after").await.unwrap();
+}
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn nodes_with_a_wrong_group_or_id_receive_no_data() {
     let mut cluster = Cluster::new(3);
     cluster.start_two_of_three().await;

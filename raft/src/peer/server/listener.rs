@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::address_filter::AddressFilter;
+use super::copies::{Copies, Original, Process};
 use super::inbound::Inbound;
 use super::session;
 use crate::env::{PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
@@ -77,6 +78,7 @@ pub(crate) struct PeerAcceptor {
     links: Links,
     inbound: Arc<dyn Inbound>,
     accepted: Mutex<Accepted>,
+    copies: Mutex<Copies>,
     /// Recently logged warnings. A rejected peer retries continually, and each warning is logged
     /// once.
     logged: Mutex<VecDeque<String>>,
@@ -95,6 +97,7 @@ pub(crate) async fn serve(
         links,
         inbound,
         accepted: Mutex::new(Accepted::default()),
+        copies: Mutex::default(),
         logged: Mutex::new(VecDeque::new()),
     });
     let mut tasks = JoinSet::new();
@@ -217,17 +220,23 @@ impl PeerAcceptor {
         (trust == Trust::Proved || self.filter.accepts(ip, &members).await).then_some(stream)
     }
 
-    /// Rejects a caller if this voter's link to the caller's id is connected to another process.
-    /// Two processes with one id could both win the same term. After an ordinary restart, the old
-    /// connection has ended or soon times out.
+    /// Rejects a caller that may be a [copy](super::copies) of a voter. Two processes with one id
+    /// could both win the same term.
     fn check_unique(&self, hello: &Hello) -> Result<(), handshake::DuplicateNode> {
         let Some(link) = self.links.get(hello.from) else {
             return Ok(());
         };
-        let is_other = link
-            .current()
-            .is_some_and(|conn| conn.incarnation != hello.incarnation);
-        if self.us.accepts_unknown_nodes || !is_other {
+        let caller = Process {
+            node: hello.from,
+            incarnation: hello.incarnation,
+        };
+        let original = link.current().map(|conn| Original {
+            incarnation: conn.incarnation,
+            silent_for: conn.progress.since_received(),
+        });
+        if self.us.accepts_unknown_nodes
+            || !self.copies.lock().rejects(caller, original, Instant::now())
+        {
             return Ok(());
         }
         Err(handshake::DuplicateNode {

@@ -367,9 +367,8 @@ where
 /// A caller has the id of another running process.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "node {us} is still connected to another process of node {caller} at {address}. If that \
-     process is running, one of the two has a copied data directory or a wrong dLegerSelfId: \
-     stop it"
+    "node {us} knows another process of node {caller} at {address}. Unless that process has just \
+     ended, one of the two has a copied data directory or a wrong dLegerSelfId: stop it"
 )]
 pub(crate) struct DuplicateNode {
     pub us: NodeName,
