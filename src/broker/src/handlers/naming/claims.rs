@@ -6,7 +6,7 @@
 //! A conflict does not change the routes. A name server cannot know which group is misconfigured,
 //! and after its restart the wrong group could be the first to register.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -29,11 +29,16 @@ pub(crate) struct NameClaim {
     /// The name of the Raft group. It is unique only in master/slave mode.
     group: String,
     log_id: Option<u64>,
+    /// The client addresses of the data nodes, as the log has them. Versions before 1.3.0 send none.
+    #[serde(default)]
+    members: BTreeSet<String>,
 }
 
 impl NameClaim {
     pub fn of(node: &Context) -> NameClaim {
+        let data_nodes = node.cluster.names.data_nodes().into_iter();
         NameClaim {
+            members: data_nodes.map(|member| member.address).collect(),
             broker_name: node.config.broker_name.clone(),
             address: node.config.address(),
             group_address: node.config.group_address.as_deref().map(str::to_lowercase),
@@ -61,12 +66,25 @@ impl NameClaim {
         let log_ids = self.log_id.zip(other.log_id);
         let is_foreign =
             self.group != other.group || log_ids.is_some_and(|(ours, theirs)| ours != theirs);
-        is_foreign.then(|| {
-            format!(
+        if is_foreign {
+            return Some(format!(
                 "the broker at {address} also has brokerName={name} but another log, so clients \
                  miss messages: if it belongs to another group, give that group another brokerName"
+            ));
+        }
+        (self.is_apart_from(other) && other.is_apart_from(self)).then(|| {
+            format!(
+                "the broker at {address} has brokerName={name} and a copy of this log, but is no \
+                 member, so clients miss messages: stop the copy, and send its messages again"
             )
         })
+    }
+
+    /// Returns whether this node knows its group, and knows none of the addresses in `other`. A
+    /// cloned group has the log id of its original. One common address suffices, because the log of
+    /// a member can lag behind a change of addresses.
+    fn is_apart_from(&self, other: &NameClaim) -> bool {
+        self.members.contains(&self.address) && self.members.is_disjoint(&other.members)
     }
 }
 
@@ -110,6 +128,7 @@ mod tests {
             group_address: (fields[2] != "-").then(|| fields[2].into()),
             group: fields[3].into(),
             log_id: fields[4].parse().ok(),
+            members: fields[5..].iter().map(|field| field.to_string()).collect(),
         }
     }
 
@@ -123,6 +142,10 @@ mod tests {
             ("a h1 lb g 1", "b h1 lb g 1", 0, false),
             ("a h1 lb g 1", "b h2 lb g 2", 0, true),
             ("a h1 - g -", "a h2 - other -", 0, true),
+            ("a h1 - g 1 h1 h2", "a h3 - g 1 h3 h4", 0, true),
+            ("a h1 - g 1 h1 h2", "a h3 - g 1 h3 h2", 0, false),
+            ("a h1 - g 1 h1 h2", "a h3 - g 1 h8 h9", 0, false),
+            ("a h1 - g 1 h1 h2", "a h3 - g 1", 0, false),
             ("a h1 - g 1", "a h2 - g 2", 5, true),
             ("a h1 - g 1", "a h2 - g 2", 6, false),
         ] {
