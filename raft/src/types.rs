@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 pub use self::level::{Level, Levels};
+pub(crate) use self::terms::Term;
 pub use self::terms::{Stamp, Terms};
 
 /// A node's id within its group, starting at 1: the number in its name (`n0`, `n1`, ... in

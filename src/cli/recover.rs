@@ -23,6 +23,7 @@ use quorumlog_store::{QueueEnd, StoreError};
 use tokio::runtime::Builder;
 
 pub(super) use self::backup::{BackupArgs, backup};
+pub(super) use self::continuity::Record;
 use self::json::{IntactLog, LogOutput, NewGroup, RecoverOutput, SalvagedLog};
 use super::args::{Confirm, Format, ProgressLine};
 use super::error::{CliError, CliResult, runtime};
@@ -53,7 +54,7 @@ pub(super) struct RecoverArgs {
     #[arg(long)]
     accept_loss: bool,
     /// Make a copy from a backup that cannot affect the original group
-    #[arg(long, requires = "from", conflicts_with_all = ["fence", "accept_loss"])]
+    #[arg(long, conflicts_with_all = ["fence", "accept_loss"])]
     rehearsal: bool,
     /// Keep calling the old members, and stop them as soon as they are reachable
     #[arg(long, conflicts_with = "accept_loss")]

@@ -13,7 +13,7 @@ use crate::log::format::codec::decode_members;
 use crate::log::format::names::{DAMAGED, LOCK, LOG, NODE_ID, RESYNC_MARKER, UNRECOVERED};
 use crate::log::format::{header, identity, resync_marker, segment, snapshot};
 use crate::log::inspect::{Inspected, SegmentReport, inspect_from};
-use crate::types::{BoxError, EntryId, Level, Members, Position, Stamp, is_remote};
+use crate::types::{BoxError, EntryId, Level, Members, Position, is_remote};
 
 const UNRECOVERED_TEXT: &str =
     "This is a backup or an unfinished recovery. A node can use it after `quorumlog recover`.\n";
@@ -125,14 +125,6 @@ pub(super) fn lock(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, Of
 /// directory counts as unmarked. Blocks on disk I/O.
 pub fn is_unrecovered(files: &dyn Files, dir: &Path) -> bool {
     has(files, dir, UNRECOVERED).unwrap_or(false)
-}
-
-/// Returns the first stamp of the log in the data directory `dir`, which differs between two
-/// formations of a group. Returns `None` for a backup, and can do so while the node is saving its
-/// summary or has yet to save one. Blocks on disk I/O.
-pub fn first_stamp(files: &dyn Files, dir: &Path) -> Option<Stamp> {
-    let origin = history::file::read(files, dir).terms.origin;
-    origin.map(|(stamp, _)| stamp)
 }
 
 /// Durably creates the marker that keeps a node from starting with `dir`.

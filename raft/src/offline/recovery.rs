@@ -235,7 +235,8 @@ impl Recovery {
         let dir = self.source.as_ref().unwrap_or(&self.config.dir);
         let owner = &self.contents.identity;
         match &mut purpose {
-            Purpose::Rehearse if self.source.is_none() => {
+            // In place, it could take the last data of the original. Only a backup has that file.
+            Purpose::Rehearse if self.source.is_none() && !has(&*self.env.files, dir, LINKS)? => {
                 return Err(OfflineError::NotABackup(dir.clone()));
             }
             Purpose::Rehearse => {}

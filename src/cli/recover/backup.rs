@@ -9,10 +9,10 @@ use std::time::Duration;
 use quorumlog_broker::node::recover::{self, Summary};
 use quorumlog_config::Config;
 use quorumlog_raft::env::Env;
-use quorumlog_raft::offline::{Links, check_links, first_stamp};
+use quorumlog_raft::offline::{Links, LogEnd, check_links};
 use quorumlog_store::space::Demand;
 
-use super::continuity::LogEnd;
+use super::continuity::Record;
 use super::json::{BackupOutput, CheckOutput};
 use super::series::Series;
 use super::{failed, freshness, load};
@@ -22,6 +22,9 @@ use crate::error::{CliError, CliResult};
 use crate::serve;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before each further attempt to read the terms. A running node saves them every second.
+const TERMS_PAUSE: Duration = Duration::from_millis(100);
+const TERMS_ATTEMPTS: usize = 30;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct BackupArgs {
@@ -34,7 +37,8 @@ pub(crate) struct BackupArgs {
     /// The node's configuration file, for the limits of a backup on the node's own disk
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Write the backup into a new subdirectory of BACKUP_DIR, and then keep only this many
+    /// Write the backup into a new subdirectory of BACKUP_DIR, and then keep only this many of this
+    /// history
     #[arg(
         long,
         value_name = "COUNT",
@@ -45,6 +49,9 @@ pub(crate) struct BackupArgs {
     /// Fail unless the log continues the backup that this file records, and then update the file
     #[arg(long, value_name = "FILE", conflicts_with = "keep")]
     continues: Option<PathBuf>,
+    /// Report which of these backups the new backup continues; only those may be rotated
+    #[arg(long, value_name = "DIR", num_args = 0.., conflicts_with_all = ["keep", "continues"])]
+    earlier_backups: Vec<PathBuf>,
     /// The node's address; the command fails unless that node accepts writes
     #[arg(long, value_name = "HOST:PORT")]
     broker: Option<String>,
@@ -57,7 +64,7 @@ pub(crate) struct BackupArgs {
     /// Only check that no file of this linked backup has changed since it was taken
     #[arg(long, value_name = "BACKUP_DIR")]
     #[arg(conflicts_with_all = ["from", "to", "config", "keep", "continues", "broker"])]
-    #[arg(conflicts_with_all = ["link", "earlier_links"])]
+    #[arg(conflicts_with_all = ["link", "earlier_links", "earlier_backups"])]
     check_links: Option<PathBuf>,
     #[command(flatten)]
     format: Format,
@@ -85,17 +92,30 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
         check_node(address)?;
     }
     let is_running = freshness::is_running(from);
-    let (to, summary) = match args.keep {
-        Some(keep) => {
-            let (series, begun_ms) = (Series::open(to)?, Env::real().clock.wall_ms());
-            let summary = transfer(args, from, &series.incomplete())?;
-            let end = end_of(from, &summary);
-            (series.add(&end, begun_ms, keep.get())?, summary)
-        }
-        None => (to.into(), transfer(args, from, to)?),
+    let series = args.keep.map(|_| Series::open(to)).transpose()?;
+    let begun_ms = Env::real().clock.wall_ms();
+    let mut to = series.as_ref().map_or(to.into(), Series::incomplete);
+    let summary = transfer(args, from, &to)?;
+    let record = Record {
+        end: end_of(from, &summary, is_running),
+        host: host(args),
     };
+    record.store(&to)?;
+    let earlier = match &series {
+        Some(series) => record.compare(&series.backups()?)?,
+        None => record.compare(&args.earlier_backups)?,
+    };
+    if let Some((series, keep)) = series.zip(args.keep) {
+        to = series.add(&earlier.continued, begun_ms, keep.get())?;
+    }
     if let Some(file) = &args.continues {
-        end_of(from, &summary).advance(file)?;
+        record.advance(file)?;
+    }
+    for other in &earlier.other_histories {
+        eprintln!(
+            "warning: {} belongs to another history, and no rotation of this group deletes it",
+            other.display()
+        );
     }
     let age = freshness::age(summary.newest_message_ms, Env::real().clock.wall_ms());
     if is_running == Some(false) {
@@ -105,7 +125,7 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
             from.display()
         );
     }
-    let json = BackupOutput::of(&to, &summary, is_running);
+    let json = BackupOutput::of(&to, &summary, is_running, earlier);
     let end = match summary.newest_message_ms {
         // The segments that were not read may have messages.
         None if args.earlier_links.is_some() => format!("entry {}", summary.log.last),
@@ -128,12 +148,24 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
 }
 
 /// Returns the end of the backup `summary` of the data directory `from`.
-fn end_of(from: &Path, summary: &Summary) -> LogEnd {
-    LogEnd {
-        group: summary.log.identity.group.clone(),
-        log_id: first_stamp(&*Env::real().files, from).map(|stamp| stamp.id),
-        last_entry: summary.log.last.index,
+fn end_of(from: &Path, summary: &Summary, is_running: Option<bool>) -> LogEnd {
+    let log = &summary.log;
+    let read = || LogEnd::of(&*Env::real().files, from, &log.identity.group, log.last);
+    let mut end = read();
+    for _ in 0..TERMS_ATTEMPTS {
+        if end.is_proven() || is_running == Some(false) {
+            break;
+        }
+        std::thread::sleep(TERMS_PAUSE);
+        end = read();
     }
+    end
+}
+
+/// Returns the address of the node, if an option names it.
+fn host(args: &BackupArgs) -> Option<String> {
+    let configured = || Some(load(args.config.as_ref()?).ok()?.broker_host);
+    args.broker.clone().or_else(configured)
 }
 
 /// The backups of a stopped or lagging node would replace all current backups.

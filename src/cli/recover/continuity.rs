@@ -1,40 +1,89 @@
-//! The check that a backup continues the log of the previous backup.
+//! The record of a backup's history, and its comparison with earlier backups.
 //!
-//! A group that has lost all of its data forms again under its old name, and is healthy. Without
-//! this check, a rotation would replace the last copies of its messages by backups of the new log.
+//! [`LogEnd`] has the rules. A rotation deletes only the backups that the newest backup continues.
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorumlog_raft::env::Env;
-use quorumlog_raft::log::supersedes;
+use quorumlog_raft::log::{base_name, identity_of};
+use quorumlog_raft::offline::LogEnd;
 use quorumlog_store::replace_file;
 use serde::{Deserialize, Serialize};
 
 use crate::error::CliError;
 
-/// The end of the log in a backup. Its file has one line of JSON.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct LogEnd {
-    /// The name of the group, with its generation.
-    pub group: String,
-    /// The random number in the first stamp of the log, if it is known.
-    pub log_id: Option<u64>,
-    /// The index of the last entry.
-    pub last_entry: u64,
+/// The file with the [`Record`] of a backup. Version 1.2.0 gave it this name in a snapshot of restic.
+/// For full copies, it kept only the record of the newest one, in their parent.
+const FILE: &str = "newest";
+
+/// The origin of a backup. Its file has one line of JSON.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Record {
+    #[serde(flatten)]
+    pub end: LogEnd,
+    /// The machine or the node that has taken the backup. It is only displayed.
+    pub host: Option<String>,
 }
 
-impl LogEnd {
-    fn continues(&self, earlier: &LogEnd) -> bool {
-        let ids = self.log_id.zip(earlier.log_id);
-        let is_same_log = self.group == earlier.group && ids.is_none_or(|(new, old)| new == old);
-        // An operator starts a new generation on purpose, by a restore or an import.
-        supersedes(&self.group, &earlier.group)
-            || (is_same_log && self.last_entry >= earlier.last_entry)
+/// Earlier backups, by their relation to a new backup.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub(super) struct Earlier {
+    /// The backups that the new backup continues.
+    pub continued: Vec<PathBuf>,
+    /// The backups of another history, and those whose record is unreadable.
+    pub other_histories: Vec<PathBuf>,
+}
+
+impl Record {
+    /// Returns the record of the backup `dir`, or `None` if it is unreadable.
+    pub(super) fn of_backup(dir: &Path) -> Option<Record> {
+        if let Some(record) = read(&dir.join(FILE)).ok()? {
+            return Some(record);
+        }
+        let group = identity_of(dir)?.group;
+        let shared = read(&dir.with_file_name(FILE)).ok().flatten();
+        let shared = shared.filter(|record| base_name(&record.end.group) == base_name(&group));
+        Some(Record {
+            end: LogEnd::unrecorded(group, shared.and_then(|record| record.end.log_id)),
+            host: None,
+        })
     }
 
-    /// Durably replaces the end in `file`. A missing or empty file accepts every log.
+    /// Durably adds this record to the backup `dir`.
+    pub(super) fn store(&self, dir: &Path) -> Result<(), CliError> {
+        self.write(&dir.join(FILE))
+    }
+
+    /// Sorts the `backups` by their history, and keeps their order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the group has lost its data since them, and has formed again. It looks healthy, so
+    /// nothing else would report that loss.
+    pub(super) fn compare(&self, backups: &[PathBuf]) -> Result<Earlier, CliError> {
+        let records: Vec<_> = backups.iter().map(|dir| Record::of_backup(dir)).collect();
+        let ends = records.iter().flatten().map(|record| &record.end);
+        if self.end.has_formed_again(ends) {
+            return Err(CliError::new(
+                "the log does not continue any backup in the storage, so the group has lost its \
+                 data, or is another group. Restore a backup. To continue without that data, give \
+                 the new backups another place, or remove the old ones \
+                 (docs/guides/changes.md#backups-of-another-history)",
+            ));
+        }
+        let mut earlier = Earlier::default();
+        for (dir, record) in backups.iter().zip(records) {
+            match record.is_some_and(|record| self.end.continues(&record.end)) {
+                true => earlier.continued.push(dir.clone()),
+                false => earlier.other_histories.push(dir.clone()),
+            }
+        }
+        Ok(earlier)
+    }
+
+    /// Durably replaces the record in `file`. A missing or empty file accepts every log.
     ///
     /// # Errors
     ///
@@ -49,22 +98,34 @@ impl LogEnd {
                 "cannot read {name}: {error}. Repair the file, or {start_over}"
             ))
         })?;
-        if earlier.is_some_and(|earlier| !self.continues(&earlier)) {
+        if earlier.is_some_and(|earlier| !self.end.continues(&earlier.end)) {
             return Err(CliError::new(format!(
-                "the log does not continue the newest backup, so the group has lost its data, or \
-                 is another group. Restore a backup, or {start_over}"
+                "the log does not continue the newest backup, so the group has lost its data, was \
+                 restored, or is a copy. Give its backups another place, or {start_over}"
             )));
         }
+        self.write(file)
+    }
+
+    fn write(&self, file: &Path) -> Result<(), CliError> {
         let line = serde_json::to_vec(self).map_err(CliError::of)?;
         replace_file(&*Env::real().files, file, &[&line, b"\n"]).map_err(|error| {
             CliError::new(format!(
-                "cannot write {name}: {error}. Check the free space, and the owner of its directory"
+                "cannot write {}: {error}. Check the free space, and the owner of its directory",
+                file.display()
             ))
         })
     }
 }
 
-fn read(file: &Path) -> std::io::Result<Option<LogEnd>> {
+impl std::fmt::Display for Record {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let host = self.host.as_deref().unwrap_or("an unrecorded host");
+        write!(out, "generation {} on {host}", self.end.group)
+    }
+}
+
+fn read(file: &Path) -> std::io::Result<Option<Record>> {
     match fs::read(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Ok(bytes) if bytes.is_empty() => Ok(None),
@@ -76,42 +137,25 @@ fn read(file: &Path) -> std::io::Result<Option<LogEnd>> {
 pub(super) mod tests {
     use super::*;
 
-    pub fn end(group: &str, log_id: Option<u64>, last_entry: u64) -> LogEnd {
-        LogEnd {
-            group: group.into(),
-            log_id,
-            last_entry,
-        }
-    }
-
-    #[test]
-    fn only_the_same_log_or_a_later_generation_continues_a_backup() {
-        let earlier = end("g.recovered-5", Some(1), 7);
-        for (group, log_id, last_entry, expected) in [
-            ("g.recovered-5", Some(1), 7, true),
-            ("g.recovered-5", Some(1), 6, false),
-            ("g.recovered-5", Some(2), 9, false),
-            ("g.recovered-5", None, 9, true),
-            ("g.recovered-5", None, 6, false),
-            ("g.recovered-6", Some(2), 3, true),
-            ("g", Some(1), 9, false),
-            ("h.recovered-6", Some(1), 9, false),
-        ] {
-            let end = end(group, log_id, last_entry);
-            assert_eq!(end.continues(&earlier), expected, "{end:?}");
+    pub fn record(group: &str, log_id: u64) -> Record {
+        Record {
+            end: LogEnd::unrecorded(group.into(), Some(log_id)),
+            host: None,
         }
     }
 
     #[test]
     fn a_refusal_lasts_until_the_file_is_emptied() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = &dir.path().join("newest");
-        end("g", Some(1), 7).advance(file).unwrap();
-        let other = end("g", Some(2), 9);
-        assert!(other.advance(file).is_err() && other.advance(file).is_err());
-        fs::write(file, "damaged").unwrap();
-        assert!(other.advance(file).is_err());
-        fs::write(file, "").unwrap();
-        other.advance(file).unwrap();
+        for other in [record("g", 2), record("g.recovered-5", 1)] {
+            let dir = tempfile::tempdir().unwrap();
+            let file = &dir.path().join("newest");
+            record("g", 1).advance(file).unwrap();
+            assert!(other.advance(file).is_err() && other.advance(file).is_err());
+            record("g", 1).advance(file).unwrap();
+            fs::write(file, "damaged").unwrap();
+            assert!(other.advance(file).is_err());
+            fs::write(file, "").unwrap();
+            other.advance(file).unwrap();
+        }
     }
 }

@@ -13,6 +13,7 @@ use std::path::Path;
 use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::offline::marker_if_vacant;
 
+use super::continuity::Record;
 use super::series::backups_in;
 use crate::error::CliError;
 
@@ -61,7 +62,11 @@ pub(super) fn check_source(source: &Path) -> Result<(), CliError> {
     }
     let backups = backups_in(source).unwrap_or_default();
     if !backups.is_empty() {
-        let lines = backups.iter().map(|path| format!("\n  {}", path.display()));
+        let lines = backups.iter().map(|path| {
+            let origin = Record::of_backup(path).map(|record| record.to_string());
+            let origin = origin.unwrap_or_else(|| "unreadable".into());
+            format!("\n  {} ({origin})", path.display())
+        });
         return Err(CliError::new(format!(
             "{name} contains backups. Pass one of them with --from:{}",
             lines.collect::<String>()

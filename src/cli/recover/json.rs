@@ -9,6 +9,8 @@ use quorumlog_store::QueueEnd;
 use quorumlog_store::salvage::Report;
 use serde::Serialize;
 
+use super::continuity::Earlier;
+
 #[derive(Serialize)]
 pub(super) struct BackupOutput {
     backup: String,
@@ -17,10 +19,17 @@ pub(super) struct BackupOutput {
     last_entry: u64,
     newest_message_ms: Option<i64>,
     node_running: Option<bool>,
+    #[serde(flatten)]
+    earlier: Earlier,
 }
 
 impl BackupOutput {
-    pub fn of(dir: &Path, summary: &Summary, node_running: Option<bool>) -> BackupOutput {
+    pub fn of(
+        dir: &Path,
+        summary: &Summary,
+        node_running: Option<bool>,
+        earlier: Earlier,
+    ) -> BackupOutput {
         BackupOutput {
             backup: dir.to_string_lossy().into_owned(),
             group: summary.log.identity.group.clone(),
@@ -28,6 +37,7 @@ impl BackupOutput {
             last_entry: summary.log.last.index,
             newest_message_ms: summary.newest_message_ms,
             node_running,
+            earlier,
         }
     }
 }

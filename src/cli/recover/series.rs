@@ -1,7 +1,7 @@
 //! A directory of full backups that are named after their start, as `backup --keep` writes it.
 //!
-//! Only a verified backup gets such a name, so a failure never deletes a backup. Neither does a
-//! group that has lost its data and has formed again under its old name.
+//! Only a verified backup gets such a name, so a failure never deletes a backup. Several histories
+//! may write to the directory, and each deletes only its own backups.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -9,14 +9,11 @@ use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, NaiveDateTime};
 
-use super::continuity::LogEnd;
 use crate::error::CliError;
 
 /// The script of `apply` uses the same names.
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%SZ";
 const INCOMPLETE: &str = "incomplete";
-/// The file with the [`LogEnd`] of the newest backup.
-const NEWEST: &str = "newest";
 
 /// A directory of backups, locked against other writers.
 pub(super) struct Series {
@@ -51,28 +48,36 @@ impl Series {
         self.dir.join(INCOMPLETE)
     }
 
+    /// Returns the paths of the backups, oldest first.
+    pub(super) fn backups(&self) -> Result<Vec<PathBuf>, CliError> {
+        backups_in(&self.dir).map_err(cannot_write(&self.dir))
+    }
+
     /// Names the verified backup in [`Self::incomplete`] after `begun_ms`, a Unix time. Then deletes
-    /// the oldest backups until `keep` remain. Returns the path of the new backup.
+    /// the first backups of `continued` until `keep` remain. Returns the path of the new backup.
     pub(super) fn add(
         &self,
-        end: &LogEnd,
+        continued: &[PathBuf],
         begun_ms: i64,
         keep: usize,
     ) -> Result<PathBuf, CliError> {
-        end.advance(&self.dir.join(NEWEST))?;
-        let begun = DateTime::from_timestamp_millis(begun_ms).unwrap_or_default();
-        let newest = self.dir.join(begun.format(NAME_FORMAT).to_string());
-        self.rotate(&newest, keep)
+        let path = |ms| {
+            let begun = DateTime::from_timestamp_millis(ms).unwrap_or_default();
+            self.dir.join(begun.format(NAME_FORMAT).to_string())
+        };
+        // The schedule of another history may have begun in the same second.
+        let mut names = (begun_ms..).step_by(1000).map(path);
+        let newest = names.find(|name| !name.exists()).expect("a name is free");
+        self.rotate(&newest, continued, keep)
             .map_err(cannot_write(&self.dir))?;
         Ok(newest)
     }
 
-    fn rotate(&self, newest: &Path, keep: usize) -> io::Result<()> {
-        // After a clock step, the newest backup need not have the highest name.
-        let older = backups_in(&self.dir)?;
+    fn rotate(&self, newest: &Path, continued: &[PathBuf], keep: usize) -> io::Result<()> {
         fs::rename(self.incomplete(), newest)?;
         File::open(&self.dir)?.sync_all()?;
-        for old in older.iter().rev().skip(keep - 1) {
+        // After a clock step, the newest backup need not have the highest name.
+        for old in continued.iter().rev().skip(keep - 1) {
             fs::rename(old, self.incomplete())?;
             fs::remove_dir_all(self.incomplete())?;
         }
@@ -106,12 +111,19 @@ fn cannot_write(dir: &Path) -> impl Fn(io::Error) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recover::continuity::tests::end;
+    use crate::recover::continuity::Record;
+    use crate::recover::continuity::tests::record;
+
+    fn add_of(record: &Record, dir: &Path, second: i64) -> Result<PathBuf, CliError> {
+        let series = Series::open(dir)?;
+        fs::create_dir_all(series.incomplete().join("log")).unwrap();
+        record.store(&series.incomplete())?;
+        let earlier = record.compare(&series.backups()?)?;
+        series.add(&earlier.continued, second * 1000, 2)
+    }
 
     fn add(dir: &Path, second: i64) -> PathBuf {
-        let series = Series::open(dir).unwrap();
-        fs::create_dir_all(series.incomplete().join("log")).unwrap();
-        series.add(&end("g", Some(1), 7), second * 1000, 2).unwrap()
+        add_of(&record("g", 1), dir, second).unwrap()
     }
 
     #[test]
@@ -127,15 +139,22 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_has_formed_again_replaces_no_backup_until_it_is_restored() {
+    fn a_group_that_has_formed_again_adds_no_backup() {
         let dir = tempfile::tempdir().unwrap();
         let first = add(dir.path(), 10);
-        let series = Series::open(dir.path()).unwrap();
-        fs::create_dir(series.incomplete()).unwrap();
-        assert!(series.add(&end("g", Some(2), 9), 20_000, 1).is_err());
+        assert!(add_of(&record("g", 2), dir.path(), 20).is_err());
         assert_eq!(backups_in(dir.path()).unwrap(), [first]);
-        let restored = series.add(&end("g.recovered-1", Some(2), 5), 30_000, 1);
-        assert_eq!(backups_in(dir.path()).unwrap(), [restored.unwrap()]);
+    }
+
+    #[test]
+    fn two_generations_with_one_schedule_keep_their_own_backups() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut added = Vec::new();
+        for second in [10, 20, 30] {
+            added.push(add(dir.path(), second));
+            added.push(add_of(&record("g.recovered-1", 1), dir.path(), second).unwrap());
+        }
+        assert_eq!(backups_in(dir.path()).unwrap(), added[2..]);
     }
 
     #[test]

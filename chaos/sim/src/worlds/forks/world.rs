@@ -12,6 +12,7 @@ use quorumlog_protocol::codes::response;
 use quorumlog_raft::env::faulty::FaultyFiles;
 use tokio::time::sleep;
 
+use super::backups::Storage;
 use super::observer::{Observed, TOPIC, refused_by, replicates};
 use super::plan::{Accident, Plan};
 use crate::check::counts::Counters;
@@ -31,6 +32,7 @@ const STEP_MS: u64 = 20;
 const SETTLE_MS: u64 = 4000;
 /// Time limit in milliseconds for anything that must happen without faults.
 const PATIENCE_MS: u64 = 30_000;
+const BACKUP_INTERVAL_MS: u64 = 1000;
 const SEGMENT_BYTES: u64 = 16 << 10;
 const DISK_LATENCY_MAX_MS: u64 = 5;
 const CONTINUES: &str = "I-20 a majority with one history continues";
@@ -41,6 +43,7 @@ struct World {
     rng: Rng,
     voters: Voters,
     observed: [Observed; NODES],
+    backups: Storage,
     /// Whether the mounted volumes can have different histories.
     may_be_forked: bool,
     acknowledged: Rc<Cell<u64>>,
@@ -78,6 +81,7 @@ pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
         voters: Voters::new(plan.seed, NODES, 10, DISK_LATENCY_MAX_MS, trace),
         plan,
         observed: Default::default(),
+        backups: Storage::default(),
         may_be_forked: false,
         acknowledged: Rc::default(),
         counts: Counters::default(),
@@ -113,6 +117,11 @@ impl Driver for World {
             config
         })?;
         self.voters.advance(STEP_MS)?;
+        let now_ms = self.voters.now_ms;
+        if now_ms % BACKUP_INTERVAL_MS < STEP_MS {
+            let node = &self.voters.nodes[(now_ms / BACKUP_INTERVAL_MS) as usize % NODES];
+            self.backups.rotate(&node.disk, &mut self.counts)?;
+        }
         self.check()
     }
 }
