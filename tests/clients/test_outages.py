@@ -23,7 +23,7 @@ QUICKLY = "--yes --ignore-clients"
 class Night(Site):
     """Three machines with data disks of 1 GiB, shared storage for backups, and one producer."""
 
-    def __init__(self, network, backup):
+    def __init__(self, network, backup, prepare=lambda site: None):
         self.storage = network.out / "store/backups"
         self.storage.mkdir(mode=0o755)
         super().__init__(network)
@@ -34,6 +34,7 @@ class Night(Site):
         self.description = self.out / "prod/cluster.yaml"
         self.edit("groups:", f"{KEYS}\ngroups:")
         self.edit("  nodes:", f"  backup: {backup}\n  nodes:")
+        prepare(self)
         self.deploy()
         self.log_in()
         patiently(lambda: admin.create_topic(GROUP_ADDRESS, "orders", 1))
@@ -138,8 +139,8 @@ def test_a_bad_night(network, image):
         host.power_off()
     for host in site.hosts:
         host.reinstall()
-    site.deploy(fails="`quorumlog restore`")
-    site.command("restore prod")
+    site.deploy(fails="`quorumlog restore --replace-group`")
+    site.command("restore prod --replace-group")
     site.check_ledger()
     assert "nothing to change" in site.deploy().string
 
@@ -178,8 +179,8 @@ def test_the_other_remedies(network, image):
 
     site.back_up()
     admin.send(GROUP_ADDRESS, "orders", b"after the backup")
-    flag = site.command("restore prod", fails="--discard")[0]
-    site.command(f"restore prod {flag}")
+    flag = site.command("restore prod --replace-group", fails="--discard")[0]
+    site.command(f"restore prod --replace-group {flag}")
     assert b"after the backup" not in site.stored()
     for host in site.hosts:
         host.run(f"ls {DATA}/store.before-restore-*/node.id")
@@ -202,9 +203,8 @@ def test_the_remedies_of_a_restore(network, image):
     backups = sorted(site.storage.glob("*/backup-*"))
     [segment] = [path for path in backups[-1].glob("log/*.seg") if b"order-" in path.read_bytes()]
     segment.write_bytes(segment.read_bytes().replace(b"order-", b"broken"))
-    listing = site.command("restore prod --discard", fails="--backup").string
-    for host in site.hosts:
-        host.run(f"cd {DATA}; rm -rf store; mv store.before-restore-* store")
+    listing = site.command("restore prod --replace-group --discard", fails="--backup").string
+    shell("\n".join(re.findall("ssh .*", site.deploy(fails="has not ended").string)))
     site.deploy()
     site.check_ledger()
 
@@ -215,7 +215,7 @@ def test_the_remedies_of_a_restore(network, image):
     site.hosts[1].run("systemctl stop quorumlog-backup")
     backups = sorted(site.storage.glob("*/backup-*"))
     oldest = matches(listing, r"backup\(s\)\s+(\S+Z)")[1]
-    site.command(f"restore prod --discard --backup {oldest} --skip {skipped.ip}")
+    site.command(f"restore prod --replace-group --discard --backup {oldest} --skip {skipped.ip}")
     wait_until(site.send)
     skipped.run("systemctl start quorumlog || true")
     patiently(lambda: skipped.run(f"test -e {DATA}/store/fenced"))

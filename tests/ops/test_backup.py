@@ -16,6 +16,7 @@ import socket
 import socketserver
 import threading
 import time
+from pathlib import Path
 
 import psutil
 import pytest
@@ -24,7 +25,7 @@ from harness import ROOT, TARGET, admin
 from harness.groups import NO_DISK_LIMITS, Groups, no_mode, slow_elections
 from harness.load import Producer, describe, sending
 from harness.processes import Server, quorumlog, run, shell
-from harness.waiting import patiently, wait_for, wait_for_text
+from harness.waiting import in_parallel, patiently, wait_for, wait_for_text
 from harness.zones import Link, Zones
 
 MIB = 1 << 20
@@ -42,6 +43,7 @@ class Schedule:
         self.node = node
         self.out = out
         self.repository = f"{fields.get('repository')}/broker-a"
+        self.directory = fields.get("directory") and Path(fields["directory"])
         self.script = out / "etc/backup/run"
         shutil.copytree(render(out / "prod", fields), self.script.parent)
         (out / "etc/broker.conf").symlink_to(node.file)
@@ -51,8 +53,12 @@ class Schedule:
         self.script.write_text(text)
         for name in ("cache", "bin"):
             (out / name).mkdir(exist_ok=True)
-        (out / "bin/quorumlog").symlink_to(os.environ["QUORUMLOG"])
+        self.use(os.environ["QUORUMLOG"])
         os.environ["PATH"] = f"{out}/bin:{os.environ['PATH']}"
+
+    def use(self, program):
+        (self.out / "bin/quorumlog").unlink(missing_ok=True)
+        (self.out / "bin/quorumlog").symlink_to(program)
 
     def take(self, *prefix, status=0):
         return run(*prefix, "sh", self.script, status=status)
@@ -90,6 +96,14 @@ class Schedule:
         snapshots = self.restic("snapshots", "--json", "--tag", "verified").json()
         return {int(re.search(r"run-(\d+)", str(one["tags"]))[1]): one["id"] for one in snapshots}
 
+    def ids(self):
+        """Returns the ids by which `quorumlog restore` names the backups."""
+        if self.directory:
+            return {path.name[len("backup-") :] for path in self.directory.glob("*/backup-*")}
+        if not Path(self.repository, "config").exists():
+            return set()
+        return {one["short_id"] for one in self.restic("snapshots", "--json").json()}
+
     def restore(self, node, snapshot):
         """Restores a snapshot, and returns the result of `recover`."""
         self.restic("restore", snapshot, "--target", node.store)
@@ -107,8 +121,6 @@ def runbook(title, **places):
     examples = dict(
         store="/var/lib/quorumlog/store",
         linked="/var/lib/quorumlog/linked",
-        file="/etc/quorumlog/broker.conf",
-        repository="s3:https://s3.example.com/bucket/broker-a",
     )
     for name, place in places.items():
         assert examples[name] in script
@@ -260,10 +272,7 @@ def test_a_second_backup_sends_only_new_data_and_survives_the_group(s3, groups, 
     group.kill()
     shutil.rmtree(node.store.parent)
     group = empty_group(options.binary, out, **keys)
-    first_node = group.nodes[0]
-    places = dict(store=first_node.store, file=first_node.file, repository=schedule.repository)
-    script = runbook("Restore from restic", **places).rstrip()
-    shell(f"export RESTIC_CACHE_DIR={out}/cache/restore\n{script} --yes", cwd=out / "prod/restic")
+    schedule.restore(group.nodes[0], max(schedule.verified().items())[1])
     group.start()
     patiently(lambda: group.wait_for("healthy"), 900)
     assert stored(group) == sent
@@ -439,12 +448,100 @@ def test_each_storage_keeps_the_backups_of_a_group_that_has_formed_again(kind, g
     # The new log is longer than the old one.
     send(group.leader(), 20)
     time.sleep(1)
-    remedy = re.search("does not continue.*`(truncate .*)`", schedule.take(status=1))[1]
+    assert "does not continue" in schedule.take(status=1)
     assert backups() == before
     schedule.await_status("failed in the step")
-    shell(remedy)
+    run("sh", schedule.script, "remove", *schedule.ids())
     schedule.take()
     assert len(backups()) == 1 and backups() != before
+
+
+class TwoHistories:
+    """Production and a second group with its data, whose schedules share one storage."""
+
+    def __init__(self, kind, origin, groups, options, out):
+        storage = out / "store/storage"
+        (storage / "broker-a").mkdir(parents=True)
+        self.node = start_broker(groups)
+        send(self.node, 2)
+        other = empty_group(options.binary, out, 1, mode=no_mode, **SMALL_SEGMENTS)
+        self.other_node = other.nodes[0]
+        if origin == "restored":
+            quorumlog("backup", self.node.store, out / "store/backup")
+            quorumlog("recover --yes -c", self.other_node.file, "--from", out / "store/backup")
+        else:
+            self.other_node.store.parent.mkdir(parents=True)
+            with self.node.paused():
+                run("cp", "-a", self.node.store, self.other_node.store)
+        other.start().wait_for("healthy")
+        (out / "other").mkdir()
+        self.other = Schedule(out / "other", self.other_node, keep=2, **{kind: str(storage)})
+        self.production = Schedule(out, self.node, keep=2, **{kind: str(storage)})
+        # The second log is the longer one.
+        send(self.node, 1)
+        send(self.other_node, 9)
+
+    def take(self, schedule, count=1):
+        """Takes backups, and returns their ids."""
+        added = set()
+        for _ in range(count):
+            before = schedule.ids()
+            time.sleep(1)
+            schedule.take()
+            added |= schedule.ids() - before
+        assert len(added) == count
+        return added
+
+
+@pytest.mark.parametrize("origin", ["restored", "cloned"])
+@pytest.mark.parametrize("kind", ["directory", "repository"])
+def test_no_history_deletes_the_backups_of_another(kind, origin, groups, options, out):
+    both = TwoHistories(kind, origin, groups, options, out)
+    production, other = both.production, both.other
+    own = both.take(production, 2)
+    both.take(other)
+    foreign = both.take(other, 2)
+    assert production.ids() == own | foreign
+
+    # Production's index now passes that of the other backups.
+    send(both.node, 20)
+    own = both.take(production, 2)
+    assert production.ids() == own | foreign
+    status = production.await_status("warning: .*2 backup.s. of another history")
+    assert all(name in status for name in foreign)
+
+    # Both timers fire at midnight.
+    in_parallel(Schedule.take, [production, other])
+    assert len(production.ids()) == 4
+    run("sh", production.script, "remove", *production.state()["other_backups"][-1:])
+    assert len(production.ids()) == 3
+
+
+@pytest.mark.parametrize("kind", ["directory", "repository"])
+def test_the_schedule_works_with_the_older_version(kind, groups, options, out):
+    assert options.older, "pass --older"
+    both = TwoHistories(kind, "restored", groups, options, out)
+    production = both.production
+    production.use(options.older)
+    both.take(production, 2)
+    production.use(options.binary)
+    foreign = both.take(both.other, 2)
+    for program in [options.binary, options.older, options.binary]:
+        production.use(program)
+        own = both.take(production, 2)
+        assert production.ids() == own | foreign
+        production.await_status("warning: .*2 backup.s. of another history")
+
+
+def test_the_rotation_of_the_chart_keeps_the_backups_of_another_history(groups, options, out):
+    both = TwoHistories("directory", "cloned", groups, options, out)
+    series = out / "store/series"
+    for node in [both.node, both.other_node, both.other_node, both.node]:
+        output = quorumlog("backup --keep 1 --broker", node.address, node.store, series)
+    assert "belongs to another history" in output
+    listing = quorumlog("recover --dry-run -c", both.node.file, "--from", series, status=1)
+    hosts = re.findall(r"backup-.* on (.*)\)", listing)
+    assert sorted(hosts) == sorted([both.node.address, both.other_node.address])
 
 
 def test_a_copy_of_a_linked_backup_is_restored(groups, options, out):

@@ -233,6 +233,13 @@ reasons! {
     backup_links_removed() =
         "the last backup failed, because the node needed the disk space of its links. Enlarge the \
          disk, retain less, or make the upload faster (docs/guides/changes.md#send-only-new-data)";
+    backup_other_history(count, ids) =
+        "the storage has {count} backup(s) of another history, which this group never deletes: \
+         {ids}. Remove them when they are no longer needed \
+         (docs/guides/changes.md#backups-of-another-history)";
+    backup_node_silent(host) =
+        "the age of the last backup is unknown. The node on {host} takes the backups, and does not \
+         respond";
     backup_missing() = "no scheduled backup has succeeded yet";
     backup_old(hours) =
         "there is no good backup of the last {hours} hours. Read `journalctl -u quorumlog-backup`";

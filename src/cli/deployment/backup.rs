@@ -10,6 +10,8 @@ use super::error::{FolderError, require};
 pub(super) const RESTIC_PASSWORD: &str = "restic/password";
 /// The file in the admin's folder with variables for restic, such as the credentials for S3.
 pub(super) const RESTIC_ENVIRONMENT: &str = "restic/environment";
+/// The files in the admin's folder with the private key for SFTP, and with the server's public key.
+pub(super) const RESTIC_SSH: [&str; 2] = ["restic/ssh_key", "restic/known_hosts"];
 const DIRECTORY: &str = "/backup/quorumlog";
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -53,6 +55,11 @@ impl Backup {
             Some(repository) => Some(repository.as_str()).filter(|path| path.starts_with('/')),
             None => Some(self.directory.as_deref().unwrap_or(DIRECTORY)),
         }
+    }
+
+    pub fn uses_sftp(&self) -> bool {
+        let repository = self.repository.as_ref();
+        repository.is_some_and(|repository| repository.starts_with("sftp:"))
     }
 
     /// Checks that the fields are safe in shell commands and units. No error shows a value.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::backup::{self, Backup, RESTIC_ENVIRONMENT, RESTIC_PASSWORD};
+use super::backup::{self, Backup, RESTIC_ENVIRONMENT, RESTIC_PASSWORD, RESTIC_SSH};
 use super::folder::{Folder, HOSTS};
 use super::nodes::{Group, Node};
 use super::template::{Example, fill};
@@ -30,6 +30,7 @@ const BACKUP_SCHEDULE: &str = include_str!("templates/backup.timer");
 pub(super) const BROKER_CONF: &str = "broker.conf";
 pub(super) const KEEPALIVED_CONF: &str = "keepalived.conf";
 pub(super) const BACKUP_TIMER: &str = "backup/quorumlog-backup.timer";
+pub(super) const SSH_KEY: &str = "backup/ssh_key";
 pub(super) const ADMIN_FILE: &str = "security/admin.json";
 pub(super) const SERVER_CERTIFICATE: &str = "security/server.pem";
 pub(super) const SERVER_KEY: &str = "security/server.key";
@@ -74,7 +75,10 @@ pub(super) fn render(folder: &Folder, groups: &[Group]) -> Entries {
         first.name_servers()
     );
     for (name, text) in [
-        (".gitignore", "*\n!.gitignore\n!cluster.yaml\n".into()),
+        (
+            ".gitignore",
+            "*\n!.gitignore\n!cluster.yaml\n!fenced\n!fenced/*\n".into(),
+        ),
         ("admin.env", admin_env(folder, first)),
         ("application.conf", application(folder, first)),
         (
@@ -130,6 +134,10 @@ pub(super) fn host_files(folder: &Folder, group: &Group, node: &Node) -> HostFil
         files.extend(backup_files(backup, node));
         if backup.repository.is_some() {
             files.extend(restic_files(folder));
+        }
+        let [key, server] = RESTIC_SSH.map(|name| folder.text(name).to_string());
+        if backup.uses_sftp() && !key.is_empty() {
+            files.extend([(SSH_KEY.into(), key), ("backup/known_hosts".into(), server)]);
         }
     }
     files

@@ -1,5 +1,6 @@
 //! The admin's directory: the description, and the files that cannot be rendered from it.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use quorumlog_broker::tls::issuer::certificate_hosts;
 use quorumlog_config::{IdentityFiles, KeyError, SecurityConfig, check_public_key};
 use ring::hmac;
 
-use super::backup::{RESTIC_ENVIRONMENT, RESTIC_PASSWORD};
+use super::backup::{RESTIC_ENVIRONMENT, RESTIC_PASSWORD, RESTIC_SSH};
 use super::description::{self, Description};
 use super::draft::{Draft, properties};
 use super::error::FolderError;
@@ -23,6 +24,8 @@ pub(super) const SECRET_KEYS: &str = "secrets.conf";
 pub(super) const PROMETHEUS_PASSWORD: &str = "prometheus/quorumlog.password";
 pub(super) const CERTIFICATE: &str = "node/server.pem";
 pub(super) const HOSTS: &str = "hosts";
+/// The parent of each group's list of fenced addresses.
+pub(super) const FENCED: &str = "fenced";
 /// The files that version 1.0.0 installed. It kept no checksums on the hosts.
 pub(super) const FORMER_HOSTS: &str = "hosts-1.0.0";
 const REQUIRED: [&str; 5] = [
@@ -32,12 +35,14 @@ const REQUIRED: [&str; 5] = [
     "node/server.key",
     "node/cluster.secret",
 ];
-const OPTIONAL: [&str; 5] = [
+const OPTIONAL: [&str; 7] = [
     "node/admin.json",
     PROMETHEUS_PASSWORD,
     SECRET_KEYS,
     RESTIC_PASSWORD,
     RESTIC_ENVIRONMENT,
+    RESTIC_SSH[0],
+    RESTIC_SSH[1],
 ];
 
 #[derive(Clone)]
@@ -127,6 +132,33 @@ impl Folder {
         Ok(Content::Public(String::new()).store(&self.marker_of(group))?)
     }
 
+    /// Returns the peer addresses of the old members that the restores of a group have replaced.
+    pub fn fenced(&self, group: &str) -> Result<BTreeSet<String>, FolderError> {
+        let text = match read(&self.path(format!("{FENCED}/{group}"))) {
+            Err(FolderError::Read(_, error)) if error.kind() == ErrorKind::NotFound => {
+                String::new()
+            }
+            text => text?,
+        };
+        Ok(text.split_whitespace().map(String::from).collect())
+    }
+
+    /// Replaces the result of [`Folder::fenced`]. Returns whether it has changed.
+    pub fn store_fenced(
+        &self,
+        group: &str,
+        addresses: &BTreeSet<String>,
+    ) -> Result<bool, FolderError> {
+        let has_changed = self.fenced(group)? != *addresses;
+        if has_changed {
+            let lines = addresses.iter().map(|address| format!("{address}\n"));
+            let stored =
+                Content::Public(lines.collect()).store(&self.path(format!("{FENCED}/{group}")));
+            stored.map_err(SecureError::from)?;
+        }
+        Ok(has_changed)
+    }
+
     /// Returns the text of a source. A missing source is empty.
     pub fn text(&self, name: impl AsRef<Path>) -> &str {
         self.sources.get(name.as_ref()).map_or("", Content::text)
@@ -160,7 +192,9 @@ impl Folder {
         let key = hmac::Key::new(hmac::HMAC_SHA256, key);
         let secrets =
             [SECRET_KEYS, RESTIC_PASSWORD, RESTIC_ENVIRONMENT].map(|name| self.text(name));
-        let signature = hmac::sign(&key, secrets.join("\0").as_bytes());
+        // Without these files, the digest is that of version 1.2.0.
+        let secrets = secrets.join("\0") + &RESTIC_SSH.map(|name| self.text(name)).concat();
+        let signature = hmac::sign(&key, secrets.as_bytes());
         crc32c::crc32c_append(public, signature.as_ref())
     }
 
@@ -263,10 +297,8 @@ impl Folder {
                 .any(|name| self.path(name).starts_with(path))
         };
         for host in self.host_folders(HOSTS) {
-            for file in [
-                host.join("backup/password"),
-                host.join("backup/environment"),
-            ] {
+            for name in ["password", "environment", "ssh_key", "known_hosts"] {
+                let file = host.join("backup").join(name);
                 if file.exists() && !is_rendered(&file) {
                     fs::remove_file(file)?;
                 }

@@ -12,7 +12,7 @@ use super::folder::{Folder, SECRET_KEYS};
 use super::template::fill;
 
 pub(super) const TEMPLATE: &str = include_str!("templates/broker.conf");
-const DATA_DIR: &str = "/var/lib/quorumlog/store";
+pub(super) const DATA_DIR: &str = "/var/lib/quorumlog/store";
 const DESCRIBED: &str = "From cluster.yaml.";
 
 /// A node with a valid configuration.

@@ -23,7 +23,7 @@ pub(super) const NODE: &str = "node";
 pub(super) const CA_CERTIFICATE: &str = "ca.pem";
 pub(super) const CA_KEY: &str = "ca.key";
 pub(super) const CLIENT: &str = "client.conf";
-const ADMIN_NAME: &str = "admin";
+pub(super) const ADMIN_NAME: &str = "admin";
 
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum SecureCommand {
@@ -124,7 +124,7 @@ pub(super) fn run(command: &SecureCommand) -> Result<(), CliError> {
 fn init(dir: &Path, hosts: &[String]) -> Result<(), SecureError> {
     let path = absolute_path(dir)?;
     let dir = Path::new(&path);
-    create_directory(dir, &generate(&path, hosts)?)?;
+    create_directory(dir, &generate(&path, hosts, ADMIN_NAME)?)?;
     println!(
         "created {path}. {}\n\
          1. Copy {path}/{NODE} to every node, and make the node's user its owner.\n\
@@ -149,14 +149,15 @@ pub(super) fn tls_settings(dir: &str) -> String {
     format!("tls.enable=true\ntls.client.trustCertPath={dir}/{CA_CERTIFICATE}\n")
 }
 
-/// Generates the secrets and certificates for a directory with the absolute path `dir`.
-pub(super) fn generate(dir: &str, hosts: &[String]) -> Result<Entries, SecureError> {
+/// Generates the secrets and certificates for a directory with the absolute path `dir`, and the
+/// login of an admin with this `name`.
+pub(super) fn generate(dir: &str, hosts: &[String], name: &str) -> Result<Entries, SecureError> {
     let (authority, ca) = Authority::generate(SystemTime::now())?;
     let server = authority.issue(hosts)?;
     let password = generate_secret()?;
-    let admin = json!({"username": ADMIN_NAME, "password": password});
+    let admin = json!({"username": name, "password": password});
     let tls = tls_settings(dir);
-    let client = format!("accessKey={ADMIN_NAME}\nsecretKey={password}\n{tls}");
+    let client = format!("accessKey={name}\nsecretKey={password}\n{tls}");
     let node = Path::new(NODE);
     Ok(Entries::from([
         (

@@ -38,7 +38,7 @@ enum Shortage {
     Inodes { needed: u64, free: u64 },
     #[error(
         "the disk would be {percent} % full, which exceeds {key}, so a node on it would {effect}. \
-         Free disk space, use another disk, or raise that key in the file that you pass with -c"
+         Free disk space, use another disk, or raise that key in the node's configuration"
     )]
     Usage {
         percent: u8,
@@ -106,6 +106,18 @@ impl Demand {
         let space = Space::of(files, dir).map_err(Shortage::Unknown);
         let checked = space.and_then(|space| self.fit(space, node));
         checked.map_err(|shortage| SpaceError {
+            dir: dir.into(),
+            shortage,
+        })
+    }
+
+    /// Like [`Demand::check`], for the directory `dir` of another machine, which has `space`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Demand::check`].
+    pub fn check_in(self, space: Space, dir: &Path, node: &Config) -> Result<(), SpaceError> {
+        self.fit(space, Some(node)).map_err(|shortage| SpaceError {
             dir: dir.into(),
             shortage,
         })

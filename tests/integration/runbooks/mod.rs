@@ -21,11 +21,7 @@ use std::path::Path;
 
 /// The sections that need other programs. `test_address.py` and `test_backup.py` in `tests/ops`
 /// execute them.
-const IN_PYTEST: [&str; 3] = [
-    "Restore the group address",
-    "Back up with hard links",
-    "Restore from restic",
-];
+const IN_PYTEST: [&str; 2] = ["Restore the group address", "Back up with hard links"];
 
 /// Returns the string that follows each `call` in `source`.
 fn arguments<'a>(source: &'a str, call: &'a str) -> impl Iterator<Item = String> + 'a {

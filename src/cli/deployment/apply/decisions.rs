@@ -14,6 +14,10 @@ pub(super) struct Decisions {
     /// Confirm that the voter on this host has lost its data; the option may be repeated
     #[arg(long, value_name = "HOST")]
     pub replace: Vec<String>,
+    /// Stop calling these addresses, whose old data directories can no longer start
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["render_only", "convert"])]
+    pub dismiss: Vec<String>,
     /// Restart all nodes, one at a time
     #[arg(long, conflicts_with_all = ["no_start", "render_only", "convert"])]
     pub restart: bool,

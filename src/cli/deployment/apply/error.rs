@@ -1,5 +1,7 @@
 //! The reasons why a run is refused, or ends early.
 
+use quorumlog_store::space::SpaceError;
+
 use super::machines::HostError;
 use crate::client::RequestError;
 use crate::deployment::error::FolderError;
@@ -147,7 +149,8 @@ pub(super) enum ApplyError {
     Fenced(String),
     #[error(
         "{group} rejects the admin: {cause}\nIf the password has changed, write it into the \
-         folder's client.conf. Otherwise check adminWhitelist"
+         folder's client.conf. If it is lost, see docs/guides/changes.md#lost-files. Otherwise \
+         check adminWhitelist"
     )]
     Denied { group: String, cause: String },
     #[error("cluster.yaml lacks the member {0}. Restore its entry, or confirm with --remove {1}")]
@@ -176,7 +179,7 @@ pub(super) enum ApplyError {
     NoLeader { group: String, cause: String },
     #[error(
         "no host of {0} has its data, so the group would start empty under its old name. Mount the \
-         disks, restore a backup with `quorumlog restore`, or import RocketMQ's store. To start \
+         disks, restore a backup with `quorumlog restore --replace-group`, or import RocketMQ's store. To start \
          without data, pass --empty"
     )]
     WouldStartEmpty(String),
@@ -215,11 +218,18 @@ pub(super) enum ApplyError {
     )]
     NotReady { node: String, cause: String },
     #[error(
-        "the hosts have their changes, but {group} is not healthy: {cause}\nIf a node or the group \
-         address is unreachable, check the firewall, and `journalctl -u quorumlog -u keepalived` \
-         on the hosts. Then repeat the command"
+        "the hosts have their changes, but {group} is not healthy: {cause}\nCorrect the cause, and \
+         repeat the command"
     )]
     Unhealthy { group: String, cause: String },
+    #[error(
+        "the hosts have their changes, but a node or the address of {group} is unreachable: \
+         {cause}\nCheck the firewall, and `journalctl -u quorumlog -u keepalived` on the hosts. \
+         Then repeat the command"
+    )]
+    Unreachable { group: String, cause: String },
+    #[error("no group fences {0}. `quorumlog status` names the fenced addresses")]
+    NotFenced(String),
 }
 
 /// The errors that only a restore has.
@@ -233,9 +243,37 @@ pub(super) enum RestoreError {
     )]
     NoNode(String),
     #[error(
-        "{0} has no such backup. Check --backup, and the `backup` of the group in cluster.yaml"
+        "the storage has no verified backup of {0}. Check its mount, and the `backup` of the group in \
+         cluster.yaml"
     )]
+    NoBackups(String),
+    #[error("{0} has no such backup. Pass a time or an id from the list with --backup")]
     NoBackup(String),
+    #[error("several backups of {0} began at that time. Pass an id from the list with --backup")]
+    AmbiguousTime(String),
+    #[error(
+        "the backups of {0} belong to several histories, as after a restore or a trial. The newest \
+         may not be yours. Choose one from the list with --backup"
+    )]
+    SeveralHistories(String),
+    #[error(
+        "an old member of the group is running on {0}. To try a backup, restore cluster.yaml, and \
+         use --rehearse. To replace the group, stop its nodes first"
+    )]
+    OldGroupRuns(String),
+    #[error(
+        "{0} is a machine of this cluster, is fenced, or has the data of a node. Name a spare machine"
+    )]
+    NotSpare(String),
+    #[error(
+        "each of the {0} group(s) needs its own machine. Repeat --rehearse, or select one group with \
+         --broker-name"
+    )]
+    HostPerGroup(usize),
+    #[error("the backup does not fit on {0}. {1}")]
+    NoRoomToRehearse(String, SpaceError),
+    #[error("{0} has restored the backup, but its node is still {1}")]
+    RehearsalNotReady(String, String),
     #[error(
         "{group} has data on {hosts}. The restore would replace it by the backup of {backup}, and \
          rename the directories. Confirm that with --discard. To keep the later messages, run \
@@ -248,16 +286,22 @@ pub(super) enum RestoreError {
         backup: String,
     },
     #[error(
-        "{0} has too little free space for the backup of {1}. Enlarge the disk, or move the \
-         directories /var/lib/quorumlog/store* to another disk while the node is stopped"
+        "the backup does not fit beside the present data on {0}. {1}. To make room, stop the nodes, \
+         and move the directories /var/lib/quorumlog/store* of each machine to another disk"
     )]
-    NoSpace(String, String),
+    NoSpace(String, SpaceError),
     #[error("{0} is restoring a backup. Repeat `quorumlog restore`, which then starts the group")]
     Running(String),
     #[error(
+        "a restore of {group} has renamed data, and has not ended. To finish it, repeat `quorumlog \
+         restore`. To return to the earlier data instead, run these commands, and repeat this \
+         one:{commands}"
+    )]
+    Unfinished { group: String, commands: String },
+    #[error(
         "the restore on {host} has failed:\n{log}\nAll nodes stay stopped. Correct the cause and \
          repeat the command, or choose another backup with --backup. To return to the earlier \
-         data, see docs/guides/changes.md#restore-a-backup"
+         data, run `quorumlog apply`, which shows the commands"
     )]
     Failed { host: String, log: String },
 }

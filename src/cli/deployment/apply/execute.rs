@@ -311,7 +311,9 @@ impl Executor<'_> {
         loop {
             self.machines.sleep(POLL_INTERVAL);
             let cause = match self.machines.observe(host) {
-                Ok(state) if state.boot_id != before => return Ok(()),
+                Ok(state) if state.boot_id != before => {
+                    return self.take(&Action::Run(Script::Rebooted, HostFiles::new()));
+                }
                 Ok(_) => "the machine is still running".to_string(),
                 Err(HostError::Unreachable { cause, .. }) => cause,
                 Err(error) => error.to_string(),
@@ -410,9 +412,27 @@ impl Executor<'_> {
                 .find_map(|address| executor.machines.report(address).err());
             Ok(failure.map(|error| error.to_string()))
         })?;
-        obstacle.map_or(Ok(()), |cause| {
-            Err(ApplyError::Unhealthy { group: name, cause })
-        })
+        obstacle.map_or(Ok(()), |cause| Err(self.diagnose(name, cause)))
+    }
+
+    /// Returns the error of a group that has not become healthy. Only silence points to the network.
+    fn diagnose(&mut self, group: String, cause: String) -> ApplyError {
+        let addresses = addresses(&self.survey.wanted.group);
+        let is_silent = match self.machines.best_report(&addresses) {
+            Err(error) if error.code() == Some(response::NO_PERMISSION) => {
+                return ApplyError::Denied { group, cause };
+            }
+            Err(error) => error.code().is_none(),
+            // A healthy group has failed only the check of its address.
+            Ok(report) => {
+                report.health.state == State::Healthy
+                    || report.members.iter().any(|member| member.report.is_none())
+            }
+        };
+        match is_silent {
+            true => ApplyError::Unreachable { group, cause },
+            false => ApplyError::Unhealthy { group, cause },
+        }
     }
 }
 

@@ -23,6 +23,7 @@ pub(super) enum Script {
     Start,
     Restart,
     Reboot,
+    Rebooted,
     Reload,
     Serve,
     Retire,
@@ -34,6 +35,10 @@ pub(super) enum Script {
     Stop,
     SetAside,
     Restore,
+    EndRestore,
+    Inform,
+    Rehearse,
+    Inspect,
 }
 
 /// An idempotent request to a group.
@@ -68,8 +73,10 @@ pub(super) enum Fact {
     HoldsPackage,
     /// The unit of a restore is running.
     Restores,
-    /// A restore has succeeded, and the node has not started since.
+    /// A restore has succeeded, and no run has seen the group healthy since.
     Restored,
+    /// The unit of a rehearsal is running.
+    Rehearses,
     /// This program runs on the machine.
     IsLocal,
     /// Only the planner sets this fact, for a restart or a reboot that the operator has requested.
@@ -99,10 +106,16 @@ pub(super) struct Host {
     pub revision: Option<Revision>,
     /// The version of the installed Debian package.
     pub package: Option<String>,
-    /// The start of the backup for which a restore has cleared the host, until the node starts.
-    pub restore: Option<u64>,
+    /// The id of the backup for which a restore has cleared the host, until the group is healthy.
+    pub restore: Option<String>,
+    /// The path to which that restore has renamed the earlier data, while the data is there.
+    pub set_aside: Option<String>,
     /// The last lines of the output of that restore.
     pub restore_log: String,
+    /// The files that runs keep in the data directory. An empty file is omitted.
+    pub store_files: HostFiles,
+    /// The used space on the file system of the data directory.
+    pub used_bytes: u64,
     /// The available space for the data directory.
     pub free_bytes: u64,
     /// The machine's Debian architecture.

@@ -3,13 +3,16 @@
 //! `survey` observes, `rules` and `plan` decide, and `execute` acts. A `run` keeps no state of
 //! its own, so the next run continues after any interruption.
 
+mod catalog;
 mod certificate;
 mod decisions;
 mod error;
 mod execute;
+mod fencing;
 mod machines;
 mod outage;
 mod plan;
+mod rehearsal;
 mod restore;
 mod retention;
 mod rules;
@@ -81,9 +84,11 @@ pub(crate) fn run(args: &ApplyArgs, client_config: Option<PathBuf>) -> CliResult
 pub(crate) fn run_restore(args: &RestoreArgs, client_config: Option<PathBuf>) -> CliResult {
     let mut folder = Folder::open(&args.dir).map_err(CliError::of)?;
     let mut machines = connect(&mut folder, client_config)?;
-    folder
-        .update_certificate(args.renew_certificate, SystemTime::now())
-        .map_err(CliError::of)?;
+    if args.replaces() {
+        folder
+            .update_certificate(args.renew_certificate, SystemTime::now())
+            .map_err(CliError::of)?;
+    }
     restore::restore(args, &folder, &mut machines).map(|()| ExitCode::SUCCESS)
 }
 

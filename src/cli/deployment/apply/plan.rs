@@ -11,6 +11,7 @@
 //! 6. Let the nodes drop the removed peers.
 //! 7. Restart one node at a time, and start the stopped groups.
 //! 8. Wait until each group is healthy.
+//! 9. End the restores. Until then, a repeated restore only finishes the first one.
 //!
 //! The state of a group can be unknown until its nodes have a valid certificate, or until its stopped
 //! nodes run. The plan is then partial, and the run surveys the machines again after it.
@@ -25,6 +26,7 @@ use quorumlog_broker::handlers::status::health::NodeReport;
 use super::certificate;
 use super::decisions::Decisions;
 use super::error::ApplyError;
+use super::fencing::{self, Addresses, FENCE_LIST};
 use super::machines::{Fact, FileOrigin, Host, Script};
 use super::rules::{self, differences, joins};
 use super::step::{Action, Loaded, Step};
@@ -41,6 +43,9 @@ use crate::deployment::package::program_version;
 use crate::deployment::revision::Revision;
 use crate::secure::CA_CERTIFICATE;
 
+/// The file in the data directory that names the machine with the schedule of the backups.
+const BACKUP_HOST: &str = "backup-host";
+
 pub(super) struct Plan {
     /// The steps that change nothing. They precede the confirmation.
     pub checks: Vec<Step>,
@@ -48,6 +53,8 @@ pub(super) struct Plan {
     pub revision: Revision,
     /// The keys by which each group can delete more messages than before.
     pub deletions: BTreeMap<String, String>,
+    /// The folder's new list of fenced addresses, by group.
+    pub fenced: BTreeMap<String, Addresses>,
     /// Whether the remaining steps depend on the result of these steps.
     pub is_partial: bool,
 }
@@ -61,6 +68,7 @@ pub(super) fn plan(
     let package = folder.version();
     let revision = rules::revision(folder, surveys)?;
     certificate::check(folder, surveys)?;
+    let fenced = fenced(folder, surveys, &decisions.dismiss)?;
     let mut deletions = BTreeMap::new();
     let mut phases: [Vec<Step>; PHASES] = Default::default();
     let mut is_partial = false;
@@ -92,6 +100,9 @@ pub(super) fn plan(
         planner.on_all(Script::Check);
         planner.request_restarts();
         planner.record(folder, revision);
+        planner.phase = Phase::Prepare;
+        // A fenced address can degrade the group, so its dismissal must not wait for `healthy`.
+        planner.inform(|host| host.has(Fact::HasStore));
         let renews = planner.renew(folder.text(CA_CERTIFICATE));
         if renews && survey.observed.report.is_none() && rules::has_formed(survey) {
             is_partial = true;
@@ -106,7 +117,7 @@ pub(super) fn plan(
     let last = if is_partial {
         Phase::Prepare
     } else {
-        Phase::Verify
+        Phase::EndRestore
     };
     let mut phases = phases.into_iter().take(last as usize + 1);
     Ok(Plan {
@@ -114,8 +125,29 @@ pub(super) fn plan(
         steps: phases.flatten().collect(),
         revision,
         deletions,
+        fenced,
         is_partial,
     })
+}
+
+/// Returns the addresses that the folder must keep for each group. Fails for an unknown dismissal.
+fn fenced(
+    folder: &Folder,
+    surveys: &[Survey],
+    dismissed: &[String],
+) -> Result<BTreeMap<String, Addresses>, ApplyError> {
+    let mut unknown = dismissed.to_vec();
+    let mut lists = BTreeMap::new();
+    for survey in surveys {
+        let name = &survey.wanted.group.description.name;
+        let listed = &folder.fenced(name)? | &fencing::on_hosts(survey);
+        unknown.retain(|address| !listed.contains(address));
+        lists.insert(name.clone(), fencing::remaining(listed, survey, dismissed));
+    }
+    unknown
+        .pop()
+        .map(ApplyError::NotFenced)
+        .map_or(Ok(lists), Err)
 }
 
 #[derive(PartialEq, Eq)]
@@ -136,9 +168,10 @@ enum Phase {
     DropPeers,
     Restart,
     Verify,
+    EndRestore,
 }
 
-const PHASES: usize = Phase::Verify as usize + 1;
+const PHASES: usize = Phase::EndRestore as usize + 1;
 
 struct Planner<'a> {
     group: usize,
@@ -193,6 +226,52 @@ impl<'a> Planner<'a> {
             renews = true;
         }
         renews
+    }
+
+    /// Updates the files in the data directory of each data node whose host `is_due`.
+    fn inform(&mut self, is_due: impl Fn(&Host) -> bool) {
+        let survey = self.survey;
+        let group = &survey.wanted.group;
+        let old = fencing::remaining(fencing::on_hosts(survey), survey, &self.decisions.dismiss);
+        let described = &group.description;
+        let scheduled = described.backup.as_ref();
+        let scheduled = scheduled.map(|backup| &described.nodes[&backup.node].host);
+        for node in group.data_nodes() {
+            let other = scheduled.filter(|host| **host != node.host);
+            let mut files = HostFiles::from([
+                (FENCE_LIST.into(), lines(&old)),
+                (BACKUP_HOST.into(), lines(other)),
+            ]);
+            files.retain(|_, text| !text.is_empty());
+            let host = self.host(node);
+            if !is_due(host) || host.store_files == files {
+                continue;
+            }
+            let mut details = Vec::new();
+            for name in [FENCE_LIST, BACKUP_HOST] {
+                if host.store_files.get(name) != files.get(name) {
+                    let text = files.get(name).map_or("(none)", |text| text.trim());
+                    details.push(format!("{name}: {}", text.replace('\n', ", ")));
+                }
+            }
+            host.store_files = files.clone();
+            let files = files.into_iter();
+            let files = files.map(|(name, text)| (format!("store/{name}"), text));
+            let action = Action::Run(Script::Inform, files.collect());
+            self.add(Target::of(node), action, details);
+        }
+    }
+
+    fn end_restore(&mut self) {
+        let nodes = self.survey.wanted.group.nodes.iter();
+        let is_marked = |node: &&Node| self.hosts[&node.host].restore.is_some();
+        let mut marked: Vec<_> = nodes.filter(is_marked).collect();
+        // The record of this host makes a repeated command finish the restore.
+        marked.sort_by_key(|node| self.has(node, Fact::Restored));
+        self.phase = Phase::EndRestore;
+        for node in marked {
+            self.run(node, Script::EndRestore);
+        }
     }
 
     fn request_restarts(&mut self) {
@@ -662,6 +741,8 @@ impl<'a> Planner<'a> {
         let first = group.first_data_node();
         self.phase = Phase::Verify;
         self.push(first, Action::AwaitHealth);
+        // Only now does every new node have a data directory.
+        self.inform(|_| true);
         if let Some(version) = self.package {
             self.push(first, Action::CheckVersion(program_version(version)));
         }
@@ -678,6 +759,7 @@ impl<'a> Planner<'a> {
             self.run(node, Script::Seal);
         }
         self.on_all(Script::Verify);
+        self.end_restore();
     }
 
     fn on_all(&mut self, step: Script) {
@@ -733,4 +815,8 @@ fn with_keys(base: &str, source: &str, keys: &[&str]) -> String {
         }
     }
     draft.text
+}
+
+fn lines<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
+    items.into_iter().map(|item| format!("{item}\n")).collect()
 }

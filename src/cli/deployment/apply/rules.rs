@@ -14,7 +14,7 @@ use super::survey::{Survey, Target};
 use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF, SERVER_KEY};
 use crate::deployment::folder::Folder;
-use crate::deployment::nodes::Node;
+use crate::deployment::nodes::{DATA_DIR, Node};
 use crate::deployment::package::{Package, program_version};
 use crate::deployment::revision::{self, Revision};
 
@@ -26,7 +26,7 @@ const STAGES: &str = "security.md#secure-a-group-in-stages";
 const SECRET: &str = "security.md#the-cluster-secret";
 const GROUP_ADDRESS: &str = "failover.md";
 /// The keys that cannot change one node at a time, each with the page that describes the change.
-const FIXED_KEYS: [(&str, &str); 21] = [
+const FIXED_KEYS: [(&str, &str); 20] = [
     ("brokerClusterName", NAMES),
     ("brokerName", NAMES),
     ("dLegerGroup", NAMES),
@@ -45,7 +45,6 @@ const FIXED_KEYS: [(&str, &str); 21] = [
     ("securityDir", STAGES),
     ("authenticationEnabled", STAGES),
     ("authorizationEnabled", STAGES),
-    ("initAuthenticationUser", STAGES),
     ("clusterSecretFile", SECRET),
     ("clusterSecretMode", SECRET),
 ];
@@ -107,9 +106,38 @@ pub(super) fn check_files(survey: &Survey, decisions: &Decisions) -> Result<(), 
 
 /// Fails unless the group, in its present state, may get the described members.
 pub(super) fn check_group(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError> {
+    check_restore(survey, decisions)?;
     match survey.observed.report {
         Some(_) => check_members(survey, decisions),
         None => check_start(survey, decisions),
+    }
+}
+
+/// Fails if a node would start empty beside the data that an unfinished restore has renamed.
+fn check_restore(survey: &Survey, decisions: &Decisions) -> Result<(), RestoreError> {
+    let hosts = &survey.observed.hosts;
+    if decisions.no_start {
+        return Ok(());
+    }
+    if let Some((name, _)) = hosts.iter().find(|(_, host)| host.has(Fact::Restores)) {
+        return Err(RestoreError::Running(name.clone()));
+    }
+    let is_restored = |host: &Host| host.has(Fact::Restored) && host.has(Fact::HasData);
+    if hosts.values().any(is_restored) || (decisions.empty && !has_formed(survey)) {
+        return Ok(());
+    }
+    let mut commands = String::new();
+    for (name, host) in hosts.iter().filter(|(_, host)| !host.has(Fact::HasData)) {
+        if let Some(path) = &host.set_aside {
+            commands += &format!("\n  ssh {name} sudo mv -T --backup=numbered {path} {DATA_DIR}");
+        }
+    }
+    match commands.is_empty() {
+        true => Ok(()),
+        false => Err(RestoreError::Unfinished {
+            group: survey.wanted.group.description.name.clone(),
+            commands,
+        }),
     }
 }
 
@@ -337,10 +365,6 @@ fn check_start(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyError>
     if is_offline(survey, decisions) {
         return Ok(());
     }
-    let mut hosts = observed.hosts.iter();
-    if let Some((name, _)) = hosts.find(|(_, host)| host.has(Fact::Restores)) {
-        return Err(RestoreError::Running(name.clone()).into());
-    }
     if has_formed(survey) {
         for node in &wanted.group.nodes {
             let host = &observed.hosts[&node.host];
@@ -434,15 +458,21 @@ fn check_members(survey: &Survey, decisions: &Decisions) -> Result<(), ApplyErro
     for node in &nodes {
         let host = &observed.hosts[&node.host];
         let is_new = !host.has(Fact::HasStore);
+        // An interrupted restore has started only the other nodes.
+        let awaits_start = host.restore.is_some();
         if moved.contains(&node.id) || observed.retired_ids.contains(node.id.as_str()) {
             return Err(ApplyError::ReusedId(node.to_string()));
         } else if joins(survey, node) {
             if !is_new && host.keys().is_empty() {
                 return Err(ApplyError::ForeignData(node.to_string()));
             }
-        } else if is_new && observed.member(node).is_none() && !wanted.group.elects() {
+        } else if is_new
+            && !awaits_start
+            && observed.member(node).is_none()
+            && !wanted.group.elects()
+        {
             return Err(ApplyError::FixedMembers(name.clone()));
-        } else if is_new && !decisions.replace.contains(&node.host) {
+        } else if is_new && !decisions.replace.contains(&node.host) && !awaits_start {
             return Err(ApplyError::UnconfirmedReplacement(
                 node.to_string(),
                 node.host.clone(),

@@ -17,7 +17,7 @@ use crate::args::Confirm;
 use crate::deployment::checks::checked_groups;
 use crate::deployment::error::FolderError;
 use crate::deployment::files;
-use crate::deployment::folder::Folder;
+use crate::deployment::folder::{FENCED, Folder};
 use crate::error::CliError;
 
 /// The number of plans in one run. All except the last are partial.
@@ -87,6 +87,14 @@ pub(super) fn store_files(
             "note: cluster.yaml now has the revision {}. Commit or share it",
             plan.revision
         ));
+    }
+    // The folders of the old hosts, which go below, may be the only other record of their addresses.
+    for (group, addresses) in &plan.fenced {
+        if folder.store_fenced(group, addresses)? {
+            machines.show(&format!(
+                "note: {FENCED}/{group} has changed. Commit or share it"
+            ));
+        }
     }
     let rendered = files::render(folder, &checked_groups(folder)?);
     let is_outdated = |name: &&PathBuf| {
@@ -191,6 +199,17 @@ pub(super) fn describe(plan: &Plan, surveys: &[Survey]) -> String {
         if observed.report.is_none() && observed.hosts.values().any(|host| host.has(Fact::Runs)) {
             let cause = &observed.summary;
             lines.push(format!("warning: no leader of {name} responds: {cause}"));
+        }
+        let backup = wanted.group.description.backup.as_ref();
+        let has_key = wanted
+            .files
+            .values()
+            .any(|own| own.contains_key(files::SSH_KEY));
+        if backup.is_some_and(|backup| backup.uses_sftp()) && !has_key {
+            lines.push(format!(
+                "warning: the SFTP key of {name} would be lost with its machine. Copy it to \
+                 restic/ssh_key, and the server's key to restic/known_hosts"
+            ));
         }
         for (key, value) in &observed.overrides {
             lines.push(format!(

@@ -146,8 +146,13 @@ fn parse(output: &str) -> Option<Host> {
             ["description", text] => host.revision = Revision::of_text(&decode(text)?),
             ["boot", id] => host.boot_id = id.to_string(),
             ["architecture", name] => host.architecture = name.to_string(),
-            ["free", bytes] => host.free_bytes = bytes.parse().ok()?,
-            ["restore", begun] => host.restore = begun.parse().ok(),
+            ["space", used, free] => {
+                host.used_bytes = used.parse().ok()?;
+                host.free_bytes = free.parse().ok()?;
+            }
+            ["in-store", name, text] => drop(host.store_files.insert(name.into(), decode(text)?)),
+            ["restore", id] => host.restore = Some(id.to_string()),
+            ["set-aside", path] => host.set_aside = Some(path.to_string()),
             ["restore-log", text] => host.restore_log = decode(text)?,
             ["installed", version] => host.package = Some(version.to_string()),
             ["last-installed", text] => host.last_installed = decode(text),

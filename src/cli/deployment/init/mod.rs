@@ -131,7 +131,7 @@ fn new_folder(args: &InitArgs, mut group: GroupDescription) -> Result<Folder, Fo
     }
     description.groups.push(group);
     let dir = secure::absolute_path(&args.dir)?;
-    let mut sources = secure::generate(&dir, &description.hosts())?;
+    let mut sources = secure::generate(&dir, &description.hosts(), secure::ADMIN_NAME)?;
     if !secrets.is_empty() {
         sources.insert(
             SECRET_KEYS.into(),

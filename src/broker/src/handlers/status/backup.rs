@@ -9,16 +9,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::{Reason, reasons};
+use quorumlog_api::{Names, Reason, reasons};
 use quorumlog_raft::env::{Files, WriterMode};
 use quorumlog_raft::tasks::Tasks;
 use quorumlog_store::read_file;
 use tokio::time::sleep;
 
 use super::Reporting;
-use super::health::{BackupResult, BackupStatus, GroupReport, NodeReport};
+use super::health::{BackupResult, BackupStatus, GroupReport, Member, NodeReport, reports};
 
 const FILE: &str = "backup-status";
+/// The file in which `quorumlog apply` names the machine with the schedule, on the other data nodes.
+const HOST_FILE: &str = "backup-host";
+/// The number of backups that a warning names.
+const NAMED_MAX: usize = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn start(node: &Arc<Reporting>, tasks: &Tasks) {
@@ -31,13 +35,16 @@ pub(super) fn start(node: &Arc<Reporting>, tasks: &Tasks) {
 async fn poll(node: Arc<Reporting>) {
     loop {
         let env = node.cluster.group.env();
-        let (files, path) = (env.files.clone(), node.config.dir.join(FILE));
-        if let Ok(status) = env
-            .writer
-            .spawn_blocking(move || read(&*files, &path))
-            .await
-        {
+        let files = env.files.clone();
+        let dir = node.config.dir.clone();
+        let read_both = move || {
+            let host = read_file(&*files, &dir.join(HOST_FILE)).unwrap_or_default();
+            let host = String::from_utf8_lossy(&host).trim().to_string();
+            (read(&*files, &dir.join(FILE)), host)
+        };
+        if let Ok((status, host)) = env.writer.spawn_blocking(read_both).await {
             *node.backup.lock() = status;
+            *node.backup_host.lock() = Some(host).filter(|host| !host.is_empty());
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -74,7 +81,10 @@ pub fn warnings(node: &NodeReport) -> Vec<Reason> {
         Some(seconds) if is_recent(seconds) => None,
         Some(_) => Some(reasons::backup_old(hours)),
     };
-    failure.into_iter().chain(gap).collect()
+    let others = &status.other_backups;
+    let named: Names = others.iter().take(NAMED_MAX).collect();
+    let foreign = (!others.is_empty()).then(|| reasons::backup_other_history(others.len(), named));
+    failure.into_iter().chain(gap).chain(foreign).collect()
 }
 
 fn notes(node: &NodeReport) -> Vec<Reason> {
@@ -98,6 +108,22 @@ fn notes(node: &NodeReport) -> Vec<Reason> {
 pub(super) fn amend(group: &mut GroupReport) {
     let found: Vec<_> = group.reports().flat_map(notes).collect();
     group.notes.extend(found);
+    let absence = absence(&group.members);
+    group.notes.extend(absence);
+}
+
+/// Returns a note if the state of the backups is missing together with the report of a member.
+fn absence(members: &[Member]) -> Option<Reason> {
+    let host = reports(members).find_map(|node| node.backup_host.as_ref())?;
+    let is_known = reports(members).any(|node| node.backup.is_some());
+    let is_silent = |member: &Member| {
+        let is_at_host = |address: &String| {
+            let own = address.rsplit_once(':').map_or("", |(own, _)| own);
+            own.trim_matches(['[', ']']) == host
+        };
+        member.report.is_none() && member.address.as_ref().is_some_and(is_at_host)
+    };
+    (!is_known && members.iter().any(is_silent)).then(|| reasons::backup_node_silent(host))
 }
 
 #[cfg(test)]
@@ -151,6 +177,39 @@ mod tests {
                 [warned, noted],
                 "{file}"
             );
+        }
+    }
+
+    #[test]
+    fn the_backups_of_another_history_are_named() {
+        let file = serde_json::json!({
+            "good_seconds": NOW, "result": "good", "alert_after_hours": 2, "other_backups": ["a", "b"]
+        });
+        let [warning] = &warnings(&report(Some(&file.to_string())))[..] else {
+            panic!("one warning");
+        };
+        assert!(warning.text.contains("2 backup(s)") && warning.text.contains("a and b"));
+    }
+
+    #[test]
+    fn the_other_nodes_report_that_the_node_with_the_schedule_is_silent() {
+        let member = |host: &str, report| Member {
+            name: host.into(),
+            label: host.into(),
+            broker_id: None,
+            address: Some(format!("{host}:10911")),
+            votes: true,
+            is_witness: false,
+            in_maintenance: false,
+            report,
+        };
+        let informed = NodeReport {
+            backup_host: Some("b".into()),
+            ..NodeReport::default()
+        };
+        for (silent, expected) in [("b", "node_silent"), ("c", "")] {
+            let members = [member("a", Some(informed.clone())), member(silent, None)];
+            assert_eq!(codes(Vec::from_iter(absence(&members))), expected);
         }
     }
 

@@ -208,6 +208,8 @@ pub struct NodeReport {
     pub configured_peers: BTreeSet<String>,
     /// On the node that takes the scheduled backups: their state. Version 1.1.0 sends none.
     pub backup: Option<BackupStatus>,
+    /// On the other data nodes: the machine that takes them. Versions before 1.3.0 send none.
+    pub backup_host: Option<String>,
     /// On a data node with a certificate: its expiry, in seconds since the Unix epoch. Version
     /// 1.1.0 sends none.
     pub certificate_expiry_seconds: Option<u64>,
@@ -227,6 +229,8 @@ pub struct BackupStatus {
     pub step: String,
     /// The age from which the last good backup is reported as old.
     pub alert_after_hours: u32,
+    /// The ids of the backups in the same storage that the log does not continue.
+    pub other_backups: Vec<String>,
 }
 
 /// The result of a scheduled backup.

@@ -137,6 +137,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
         settings: node.live().compared_values(),
         retention: Some(RetentionLimits::of(&node.config.retention)),
         backup: node.backup.lock().clone(),
+        backup_host: node.backup_host.lock().clone(),
         certificate_expiry_seconds: node.certificate_expiry_seconds(),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),

@@ -36,6 +36,8 @@ pub struct Reporting {
     pub(super) address_watch: AddressWatch,
     /// The last known state of the scheduled backup, if this node takes it.
     pub(super) backup: Mutex<Option<BackupStatus>>,
+    /// The machine that takes the scheduled backup, if it is another one.
+    pub(super) backup_host: Mutex<Option<String>>,
     /// The TLS settings of the client ports, once they are open.
     tls: OnceLock<Arc<Acceptor>>,
 }
@@ -51,6 +53,7 @@ impl Reporting {
             witness_spaces: Arc::default(),
             address_watch: AddressWatch::default(),
             backup: Mutex::default(),
+            backup_host: Mutex::default(),
             tls: OnceLock::new(),
             context,
             retention,

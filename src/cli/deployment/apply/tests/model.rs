@@ -16,6 +16,7 @@ use quorumlog_raft::{NodeName, Role};
 use serde_json::json;
 
 use crate::client::RequestError;
+use crate::deployment::apply::fencing::FENCE_LIST;
 use crate::deployment::apply::machines::{
     Change, Fact, FileOrigin, Host, HostError, Machines, Script,
 };
@@ -30,6 +31,7 @@ use crate::deployment::revision::Revision;
 pub const FATAL: &str = "fatal-value";
 /// A node with this text in a setting rejects the admin.
 pub const LOCKS_OUT: &str = "192.0.2.1";
+pub const DISK_BYTES: u64 = 1 << 40;
 pub const OLD_VERSION: &str = "1.0.0";
 
 #[derive(Clone)]
@@ -68,6 +70,10 @@ pub struct Model {
     /// The backup of each restore so far.
     pub restored: Vec<String>,
     pub fails_to_restore: bool,
+    /// The files of each rehearsal, by host.
+    pub rehearsals: BTreeMap<String, HostFiles>,
+    /// Whether a reboot leaves the data disk unmounted.
+    pub lacks_fstab: bool,
     pub overrides: Values,
     pub protection: ProtectionReport,
     /// The version of the description's package.
@@ -132,8 +138,6 @@ impl Model {
         if host.file(BROKER_CONF).contains(FATAL) {
             return;
         }
-        host.restore = None;
-        host.facts.remove(&Fact::Restored);
         host.started_with = host.file(BROKER_CONF).into();
         host.facts
             .extend([Fact::Runs, Fact::Enabled, Fact::HasStore, Fact::HasData]);
@@ -157,17 +161,22 @@ impl Model {
         );
     }
 
-    fn restore(&mut self, name: &str, begun: &str) {
+    fn restore(&mut self, name: &str, arguments: &str) {
         let mut alive = self
             .hosts
             .iter()
             .filter(|(name, _)| !self.dead.contains(*name));
         assert!(!alive.any(|(_, host)| host.has(Fact::HasStore)));
         self.groups.clear();
-        self.restored.push(begun.into());
+        let words: Vec<_> = arguments.split(' ').collect();
+        self.restored.push(words[0].into());
         if !self.fails_to_restore {
-            let facts = [Fact::HasStore, Fact::HasData, Fact::Restored];
-            self.host(name).facts.extend(facts);
+            let host = self.host(name);
+            host.facts
+                .extend([Fact::HasStore, Fact::HasData, Fact::Restored]);
+            assert_eq!(words[2..4], ["--fence", "--old-peers"]);
+            let list = words[4].trim_matches('\'').replace(',', "\n");
+            host.store_files.insert(FENCE_LIST.into(), list + "\n");
         }
     }
 
@@ -366,7 +375,7 @@ impl Machines for Model {
         Ok(Host {
             clock: Some(self.clock()),
             architecture: "amd64".into(),
-            free_bytes: 1 << 30,
+            free_bytes: DISK_BYTES - self.host(name).used_bytes,
             ..self.host(name).clone()
         })
     }
@@ -381,6 +390,7 @@ impl Machines for Model {
             self.assert_may_stop(name);
         }
         let package = self.package.clone();
+        let lacks_fstab = self.lacks_fstab;
         let host = self.host(name);
         match step {
             Script::Check | Script::Verify => return Ok(String::new()),
@@ -391,12 +401,34 @@ impl Machines for Model {
                 self.stop(name);
             }
             Script::SetAside => {
+                if host.has(Fact::HasData) {
+                    host.set_aside.get_or_insert(files["aside"].clone());
+                }
                 let ended = [Fact::HasStore, Fact::HasData, Fact::Restored];
                 host.facts.retain(|fact| !ended.contains(fact));
-                host.restore = files["begun"].parse().ok();
+                host.store_files.clear();
+                host.restore = Some(files["id"].clone());
                 assert!(self.processes.is_empty(), "an old node is running");
             }
-            Script::Restore => self.restore(name, &files["begun"]),
+            Script::Restore => self.restore(name, &files["arguments"]),
+            Script::EndRestore => {
+                host.restore = None;
+                host.set_aside = None;
+                host.facts.remove(&Fact::Restored);
+            }
+            Script::Inform => {
+                assert!(host.has(Fact::HasStore), "{name} has no data directory");
+                let in_store =
+                    |(name, text): (&String, &String)| (name.replace("store/", ""), text.clone());
+                host.store_files = files.iter().map(in_store).collect();
+            }
+            Script::Rehearse => drop(self.rehearsals.insert(name.into(), files.clone())),
+            Script::Inspect => return Ok("orders 7".into()),
+            Script::Rebooted if lacks_fstab => {
+                let (host, output) = (name.into(), "not mounted".into());
+                return Err(HostError::Failed { host, output });
+            }
+            Script::Rebooted => return Ok(String::new()),
             Script::Record => host.revision = Revision::of_text(&files[FILE]),
             Script::Certificate => {
                 let text = files[SERVER_CERTIFICATE].clone();
@@ -455,7 +487,7 @@ impl Machines for Model {
         Ok(GroupReport {
             health: serde_json::from_value(health).unwrap(),
             cluster: String::new(),
-            group: String::new(),
+            group: config.broker_name.clone(),
             mode: String::new(),
             seen_from: String::new(),
             leader: leader.cloned(),

@@ -65,7 +65,7 @@ fn a_group_without_a_leader_restarts_only_if_its_state_is_known() {
     assert!(site.restarted().is_empty());
     site.model.cut_off = [N0, N1, N2].map(String::from).into();
     site.model.hidden.clear();
-    site.assert_fails("--force-restart", "is not healthy");
+    site.assert_fails("--force-restart", "is unreachable");
     assert_eq!(site.restarted(), [N0, N1, N2]);
 }
 
@@ -153,4 +153,38 @@ fn the_model_notices_a_stop_that_takes_the_majority() {
     let mut model = Site::running().model;
     model.lose(N2);
     let _ = model.run(N0, Script::Restart, &HostFiles::new());
+}
+
+#[test]
+fn a_reboot_that_loses_the_data_disk_stops_the_run() {
+    let mut site = Site::running();
+    site.model.lacks_fstab = true;
+    site.assert_fails("--reboot", "not mounted");
+    let changes = site.model.changes.iter();
+    assert_eq!(changes.filter(|step| step.starts_with("Reboot")).count(), 1);
+}
+
+#[test]
+fn only_silence_is_blamed_on_the_firewall() {
+    let mut site = Site::running();
+    site.model.disk_usage.insert("10.9.0.3".into(), 99);
+    site.assert_fails("", "Correct the cause");
+    site.model.disk_usage.clear();
+    site.model.cut_off.insert("10.9.0.3".into());
+    site.assert_fails("", "Check the firewall");
+    site.model.cut_off.clear();
+    site.model.has_other_password = true;
+    site.model.stop("10.9.0.3");
+    site.assert_fails("", "If the password has changed");
+}
+
+#[test]
+fn the_key_that_resets_the_admin_can_change() {
+    let mut site = Site::running();
+    let login = r#"initAuthenticationUser={"username":"rescue","password":"a-long-password"}"#;
+    for text in [login, ""] {
+        std::fs::write(site.workspace.path("secrets.conf"), text).unwrap();
+        site.apply("").unwrap();
+        assert_eq!(site.restarted().len(), 3);
+    }
 }

@@ -101,6 +101,8 @@ export default {
   backup_running: "{node} 的一次备份开始于 {age} 之前，尚未完成步骤 {step}",
   backup_failed: "最近一次备份在步骤 {step} 失败。请查看 `journalctl -u quorumlog-backup`",
   backup_links_removed: "最近一次备份失败，因为节点需要其硬链接占用的磁盘空间。请扩容磁盘、减少保留的数据，或加快上传（docs/guides/changes.md#send-only-new-data）",
+  backup_other_history: "存储中有 {count} 个属于另一段历史的备份，本副本组不会删除它们：{ids}。不再需要时请手动删除（docs/guides/changes.md#backups-of-another-history）",
+  backup_node_silent: "最近一次备份的时间未知。{host} 上的节点负责备份，但没有响应",
   backup_missing: "定时备份还没有成功过",
   backup_old: "最近 {hours} 小时内没有成功的备份。请查看 `journalctl -u quorumlog-backup`",
 
