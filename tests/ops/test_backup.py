@@ -524,13 +524,44 @@ def test_the_schedule_works_with_the_older_version(kind, groups, options, out):
     production = both.production
     production.use(options.older)
     both.take(production, 2)
-    production.use(options.binary)
-    foreign = both.take(both.other, 2)
     for program in [options.binary, options.older, options.binary]:
+        production.use(options.binary)
+        foreign = both.take(both.other, 2)
         production.use(program)
+        # The machine is new, and the other history has the newest backup.
+        (out / "cache/newest").unlink()
         own = both.take(production, 2)
         assert production.ids() == own | foreign
         production.await_status("warning: .*2 backup.s. of another history")
+
+
+def test_the_rotation_notices_a_loss_after_an_upgrade_and_after_a_return(groups, options, out):
+    assert options.older, "pass --older"
+    node = start_broker(groups)
+    series = out / "store/series"
+
+    def take(program, status=0):
+        words = ["backup", "--keep=1", "--broker", node.address, node.store, series]
+        patiently(lambda: quorumlog("status --broker", node.address))
+        time.sleep(1)
+        run(program, *words, status=status)
+        return set(series.glob("backup-*"))
+
+    with node.paused():
+        run("cp", "-a", node.store, out / "store/snapshot")
+    send(node, 20)
+    older = take(options.older)
+    with node.killed():
+        shutil.rmtree(node.store)
+        (out / "store/snapshot").rename(node.store)
+    take(options.binary)
+    kept = take(options.binary)
+    assert older < kept and len(kept) == 2
+
+    with node.killed():
+        shutil.rmtree(node.store)
+    for program in [options.older, options.binary]:
+        assert take(program, status=1) == kept
 
 
 def test_the_rotation_of_the_chart_keeps_the_backups_of_another_history(groups, options, out):

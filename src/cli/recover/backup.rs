@@ -106,6 +106,8 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
         None => record.compare(&args.earlier_backups)?,
     };
     if let Some((series, keep)) = series.zip(args.keep) {
+        // After a return, version 1.2.0 needs this record to notice a loss of data.
+        record.store(to.parent().expect("a backup is in its series"))?;
         to = series.add(&earlier.continued, begun_ms, keep.get())?;
     }
     if let Some(file) = &args.continues {

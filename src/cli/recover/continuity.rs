@@ -2,6 +2,7 @@
 //!
 //! [`LogEnd`] has the rules. A rotation deletes only the backups that the newest backup continues.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -23,32 +24,37 @@ const FILE: &str = "newest";
 pub(crate) struct Record {
     #[serde(flatten)]
     pub end: LogEnd,
-    /// The machine or the node that has taken the backup. It is only displayed.
+    /// The machine or the node that has taken the backup.
     pub host: Option<String>,
 }
 
 /// Earlier backups, by their relation to a new backup.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Earlier {
-    /// The backups that the new backup continues.
+    /// The backups that the new backup continues, oldest first.
     pub continued: Vec<PathBuf>,
-    /// The backups of another history, and those whose record is unreadable.
+    /// The backups of another history, those whose record is unreadable, and the newest backup
+    /// of each other host.
     pub other_histories: Vec<PathBuf>,
 }
 
 impl Record {
     /// Returns the record of the backup `dir`, or `None` if it is unreadable.
     pub(super) fn of_backup(dir: &Path) -> Option<Record> {
-        if let Some(record) = read(&dir.join(FILE)).ok()? {
-            return Some(record);
+        if dir.join(FILE).try_exists().ok()? {
+            return read(&dir.join(FILE)).ok()?;
         }
-        let group = identity_of(dir)?.group;
-        let shared = read(&dir.with_file_name(FILE)).ok().flatten();
-        let shared = shared.filter(|record| base_name(&record.end.group) == base_name(&group));
-        Some(Record {
-            end: LogEnd::unrecorded(group, shared.and_then(|record| record.end.log_id)),
-            host: None,
-        })
+        // An earlier version has taken this copy. The record of its newest copy bounds the others.
+        let mut end = LogEnd::unrecorded(identity_of(dir)?.group, None);
+        if let Some(Record { end: newest, .. }) = read(&dir.with_file_name(FILE)).ok()? {
+            if base_name(&newest.group) == base_name(&end.group) {
+                end.log_id = newest.log_id;
+            }
+            if newest.group == end.group {
+                end.last_entry = newest.last_entry;
+            }
+        }
+        Some(Record { end, host: None })
     }
 
     /// Durably adds this record to the backup `dir`.
@@ -56,15 +62,34 @@ impl Record {
         self.write(&dir.join(FILE))
     }
 
-    /// Sorts the `backups` by their history, and keeps their order.
+    /// Sorts the `backups` by their history, and stores the record of each one that lacks it.
     ///
     /// # Errors
     ///
     /// Fails if the group has lost its data since them, and has formed again. It looks healthy, so
-    /// nothing else would report that loss.
+    /// nothing else would report that loss. Also fails if no record is readable.
     pub(super) fn compare(&self, backups: &[PathBuf]) -> Result<Earlier, CliError> {
-        let records: Vec<_> = backups.iter().map(|dir| Record::of_backup(dir)).collect();
-        let ends = records.iter().flatten().map(|record| &record.end);
+        let mut known = Vec::new();
+        let mut earlier = Earlier::default();
+        for dir in backups {
+            match Record::of_backup(dir) {
+                Some(record) => known.push((dir.clone(), record)),
+                None => earlier.other_histories.push(dir.clone()),
+            }
+        }
+        // The caller replaces the record in the parent, from which these records follow.
+        for (dir, record) in known.iter().filter(|(dir, _)| !dir.join(FILE).exists()) {
+            record.store(dir)?;
+        }
+        if let Some(dir) = backups.first().filter(|_| known.is_empty()) {
+            return Err(CliError::new(format!(
+                "no earlier backup has a readable file `{FILE}`, such as {}, so a loss of data \
+                 would go unnoticed. Check the storage, or remove those backups \
+                 (docs/guides/changes.md#backups-of-another-history)",
+                dir.display()
+            )));
+        }
+        let ends = known.iter().map(|(_, record)| &record.end);
         if self.end.has_formed_again(ends) {
             return Err(CliError::new(
                 "the log does not continue any backup in the storage, so the group has lost its \
@@ -73,11 +98,15 @@ impl Record {
                  (docs/guides/changes.md#backups-of-another-history)",
             ));
         }
-        let mut earlier = Earlier::default();
-        for (dir, record) in backups.iter().zip(records) {
-            match record.is_some_and(|record| self.end.continues(&record.end)) {
-                true => earlier.continued.push(dir.clone()),
-                false => earlier.other_histories.push(dir.clone()),
+        // After a clock step, the times of the backups are out of order.
+        known.sort_by_key(|(_, record)| record.end.last_entry);
+        // A clone continues all backups of an idle original, so each host keeps its newest one.
+        let mut hosts = BTreeSet::from([self.host.clone(), None]);
+        for (dir, record) in known.into_iter().rev() {
+            let is_last_of_host = hosts.insert(record.host);
+            match self.end.continues(&record.end) && !is_last_of_host {
+                true => earlier.continued.insert(0, dir),
+                false => earlier.other_histories.insert(0, dir),
             }
         }
         Ok(earlier)
@@ -141,6 +170,45 @@ pub(super) mod tests {
         Record {
             end: LogEnd::unrecorded(group.into(), Some(log_id)),
             host: None,
+        }
+    }
+
+    /// Returns the ids of the continued and of the other backups. A backup is `HOST LAST_ENTRY`, or
+    /// the text of its file. The new backup is `a 9`.
+    fn compare(backups: &[&str]) -> Option<[String; 2]> {
+        let parse = |text: &str| {
+            let (host, last_entry) = text.split_once(' ')?;
+            let mut record = record("g", 1);
+            record.end.last_entry = last_entry.parse().unwrap();
+            record.host = Some(host.into());
+            Some(record)
+        };
+        let storage = tempfile::tempdir().unwrap();
+        let mut dirs = Vec::new();
+        for (id, text) in backups.iter().enumerate() {
+            let dir = storage.path().join(id.to_string());
+            fs::create_dir(&dir).unwrap();
+            match parse(text) {
+                Some(record) => record.store(&dir).unwrap(),
+                None => fs::write(dir.join(FILE), text).unwrap(),
+            }
+            dirs.push(dir);
+        }
+        let earlier = parse("a 9")?.compare(&dirs).ok()?;
+        let id = |dir: &PathBuf| dir.file_name().unwrap().to_string_lossy().into_owned();
+        Some([earlier.continued, earlier.other_histories].map(|dirs| dirs.iter().map(id).collect()))
+    }
+
+    #[test]
+    fn a_rotation_spares_unknown_backups_and_the_newest_of_each_other_host() {
+        for (backups, expected) in [
+            (&["a 5", "a 3", "a 10"][..], Some(["10", "2"])),
+            (&["b 1", "b 2", "a 3"], Some(["02", "1"])),
+            (&["", "damaged", "a 3"], Some(["2", "01"])),
+            (&["", "damaged"], None),
+        ] {
+            let expected = expected.map(|ids| ids.map(String::from));
+            assert_eq!(compare(backups), expected, "{backups:?}");
         }
     }
 

@@ -8,6 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use indicatif::HumanBytes;
 use quorumlog_config::Config;
 use quorumlog_raft::env::Space;
+use quorumlog_raft::log::{base_name, supersedes};
 use quorumlog_store::space::{Demand, SpaceError};
 
 use super::error::{ApplyError, RestoreError};
@@ -61,7 +62,22 @@ impl Backup {
 
     fn continues(&self, earlier: &Backup) -> bool {
         let records = self.record.as_ref().zip(earlier.record.as_ref());
-        records.is_some_and(|(own, earlier)| own.end.continues(&earlier.end))
+        records.is_some_and(|(own, earlier)| {
+            // The clone of an idle group continues all backups of its original.
+            let hosts = own.host.as_ref().zip(earlier.host.as_ref());
+            own.end.continues(&earlier.end) && hosts.is_none_or(|(own, other)| own == other)
+        })
+    }
+
+    /// Returns a generation among `backups` that a restore of this backup at the time `now` would
+    /// not supersede. The machines of that generation could not be fenced.
+    pub fn later_generation<'a>(&self, backups: &'a [Backup], now: SystemTime) -> Option<&'a str> {
+        let own = &self.record.as_ref()?.end.group;
+        let now_ms = now.duration_since(UNIX_EPOCH).ok()?.as_millis();
+        let by_clock = format!("{}.recovered-{now_ms}", base_name(own));
+        let records = backups.iter().flat_map(|backup| &backup.record);
+        let mut groups = records.map(|record| record.end.group.as_str());
+        groups.find(|group| supersedes(group, own) && supersedes(group, &by_clock))
     }
 
     /// Returns the arguments of the script's command `restore`, with `options` for the recovery.

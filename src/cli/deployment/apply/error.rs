@@ -257,6 +257,12 @@ pub(super) enum RestoreError {
     )]
     SeveralHistories(String),
     #[error(
+        "the clock of {0} is behind the generation {1}, whose machines the restored group could \
+         not fence. Correct the clock, or restore a backup of that generation. If its machines can \
+         never return, remove its backups (docs/guides/changes.md#backups-of-another-history)"
+    )]
+    ClockBehind(String, String),
+    #[error(
         "an old member of the group is running on {0}. To try a backup, restore cluster.yaml, and \
          use --rehearse. To replace the group, stop its nodes first"
     )]

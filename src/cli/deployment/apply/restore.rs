@@ -238,6 +238,12 @@ fn prepare(
             }
             None => {
                 let backup = chosen?;
+                let later = host
+                    .clock
+                    .and_then(|now| backup.later_generation(&backups, now));
+                if let Some(later) = later {
+                    return Err(RestoreError::ClockBehind(target.host, later.into()).into());
+                }
                 check_hosts(&survey, &backup, args.discard)?;
                 let members = old_members(folder, &survey, &backup)?;
                 let old = fencing::remaining(members.clone(), &survey, &[]);
@@ -344,7 +350,12 @@ fn check_stopped(
     let hosts = old.iter().filter_map(|address| host_of(address));
     for host in hosts.filter(|host| !survey.observed.hosts.contains_key(host)) {
         let report = machines.report(&format!("{}:{port}", bracketed(&host)));
-        if report.is_ok_and(|report| report.group == group.description.name) {
+        // A node that rejects the login is running too.
+        let runs = report.map_or_else(
+            |error| error.code().is_some(),
+            |report| report.group == group.description.name,
+        );
+        if runs {
             return Err(RestoreError::OldGroupRuns(host));
         }
     }

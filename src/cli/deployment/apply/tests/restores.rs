@@ -168,10 +168,25 @@ fn the_operator_chooses_between_histories() {
 }
 
 #[test]
+fn a_restore_must_supersede_every_generation_in_the_storage() {
+    let mut site = Site::with_backups();
+    site.model.backups += &backup("future", 300, 1000, "broker-a.recovered-9999999999999");
+    site.assert_restore_refused(
+        "--replace-group --discard --backup new",
+        "Correct the clock",
+    );
+    site.restore("--replace-group --discard --backup future")
+        .unwrap();
+}
+
+#[test]
 fn all_nodes_fence_the_replaced_machines_until_their_dismissal() {
     let mut site = Site::with_backups();
     site.rename_hosts(0, 1);
     site.assert_restore_refused("--replace-group", "use --rehearse");
+    site.model.has_other_password = true;
+    site.assert_restore_refused("--replace-group", "use --rehearse");
+    site.model.has_other_password = false;
     site.lose_subnet(0);
     // The backup names the old machines, even if the folder does not.
     std::fs::remove_dir_all(site.workspace.path("hosts")).unwrap();
