@@ -62,7 +62,7 @@ impl Record {
         self.write(&dir.join(FILE))
     }
 
-    /// Sorts the `backups` by their history, and stores the record of each one that lacks it.
+    /// Sorts the `backups` by their history, and stores the record of each backup without one.
     ///
     /// # Errors
     ///

@@ -16,9 +16,9 @@ use crate::args;
 use crate::deployment::files::HostFiles;
 use crate::deployment::nodes::Node;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which a wait shows its reason.
-const SHOW_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const SHOW_INTERVAL: Duration = Duration::from_secs(15);
 /// The time for which a node must be spare. An election also leaves a group without a leader.
 const SPARE_FOR: Duration = Duration::from_secs(5);
 /// The shortest time limit of a reboot. The firmware of a server can take minutes.

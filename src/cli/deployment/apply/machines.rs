@@ -132,6 +132,11 @@ impl Host {
         self.facts.contains(&fact)
     }
 
+    /// Returns whether the host has the data of a restore that no run has ended.
+    pub fn is_restored(&self) -> bool {
+        self.has(Fact::Restored) && self.has(Fact::HasData)
+    }
+
     /// Returns the text of an installed file. A missing file is empty.
     pub fn file(&self, name: &str) -> &str {
         self.files.get(name).map_or("", String::as_str)

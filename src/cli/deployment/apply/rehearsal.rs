@@ -9,6 +9,7 @@ use quorumlog_config::BrokerRole;
 
 use super::catalog::{self, Backup};
 use super::error::{ApplyError, RestoreError};
+use super::execute::{POLL_INTERVAL, SHOW_INTERVAL};
 use super::fencing;
 use super::machines::{Fact, Machines, Script};
 use crate::deployment::description::bracketed;
@@ -31,8 +32,6 @@ const KEPT_KEYS: [&str; 7] = [
     "maxMessageSize",
     "messageDelayLevel",
 ];
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const SHOW_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A checked rehearsal of one group.
 pub(super) struct Rehearsal {

@@ -291,9 +291,8 @@ fn restoring_node(survey: &Survey) -> Result<&Node, RestoreError> {
 
 /// Returns the id of the backup that an interrupted run has begun to restore without a failure.
 fn begun_restore(host: &Host) -> Option<&String> {
-    let is_intact = host.has(Fact::Restored) && host.has(Fact::HasData);
     let id = host.restore.as_ref();
-    id.filter(|_| host.has(Fact::Restores) || is_intact)
+    id.filter(|_| host.has(Fact::Restores) || host.is_restored())
 }
 
 fn check_hosts(survey: &Survey, backup: &Backup, may_discard: bool) -> Result<(), RestoreError> {

@@ -122,8 +122,7 @@ fn check_restore(survey: &Survey, decisions: &Decisions) -> Result<(), RestoreEr
     if let Some((name, _)) = hosts.iter().find(|(_, host)| host.has(Fact::Restores)) {
         return Err(RestoreError::Running(name.clone()));
     }
-    let is_restored = |host: &Host| host.has(Fact::Restored) && host.has(Fact::HasData);
-    if hosts.values().any(is_restored) || (decisions.empty && !has_formed(survey)) {
+    if hosts.values().any(Host::is_restored) || (decisions.empty && !has_formed(survey)) {
         return Ok(());
     }
     let mut commands = String::new();
