@@ -96,15 +96,12 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
     let begun_ms = Env::real().clock.wall_ms();
     let mut to = series.as_ref().map_or(to.into(), Series::incomplete);
     let summary = transfer(args, from, &to)?;
-    let record = Record {
-        end: end_of(from, &summary, is_running),
-        host: host(args),
-    };
-    record.store(&to)?;
+    let mut record = Record::new(end_of(from, &summary, is_running), host(args));
     let earlier = match &series {
         Some(series) => record.compare(&series.backups()?)?,
         None => record.compare(&args.earlier_backups)?,
     };
+    record.store(&to)?;
     if let Some((series, keep)) = series.zip(args.keep) {
         // After a return, version 1.2.0 needs this record to notice a loss of data.
         record.store(to.parent().expect("a backup is in its series"))?;

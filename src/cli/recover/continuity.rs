@@ -26,6 +26,10 @@ pub(crate) struct Record {
     pub end: LogEnd,
     /// The machine or the node that has taken the backup.
     pub host: Option<String>,
+    /// The backups that were already ahead of this log when it was copied. A log never shrinks, so
+    /// they belong to a clone of an idle group. That clone can have the same `host`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ahead: Vec<LogEnd>,
 }
 
 /// Earlier backups, by their relation to a new backup.
@@ -39,6 +43,17 @@ pub(super) struct Earlier {
 }
 
 impl Record {
+    pub(super) fn new(end: LogEnd, host: Option<String>) -> Record {
+        let ahead = Vec::new();
+        Record { end, host, ahead }
+    }
+
+    /// Returns whether this backup is a later backup of the history of `earlier`.
+    pub(crate) fn continues(&self, earlier: &Record) -> bool {
+        let is_of_clone = earlier.ahead.iter().any(|end| self.end.continues(end));
+        self.end.continues(&earlier.end) && !is_of_clone
+    }
+
     /// Returns the record of the backup `dir`, or `None` if it is unreadable.
     pub(super) fn of_backup(dir: &Path) -> Option<Record> {
         if dir.join(FILE).try_exists().ok()? {
@@ -54,7 +69,7 @@ impl Record {
                 end.last_entry = newest.last_entry;
             }
         }
-        Some(Record { end, host: None })
+        Some(Record::new(end, None))
     }
 
     /// Durably adds this record to the backup `dir`.
@@ -63,12 +78,13 @@ impl Record {
     }
 
     /// Sorts the `backups` by their history, and stores the record of each backup without one.
+    /// Adds the backups that are ahead to this record, so call this before [`Record::store`].
     ///
     /// # Errors
     ///
     /// Fails if the group has lost its data since them, and has formed again. It looks healthy, so
     /// nothing else would report that loss. Also fails if no record is readable.
-    pub(super) fn compare(&self, backups: &[PathBuf]) -> Result<Earlier, CliError> {
+    pub(super) fn compare(&mut self, backups: &[PathBuf]) -> Result<Earlier, CliError> {
         let mut known = Vec::new();
         let mut earlier = Earlier::default();
         for dir in backups {
@@ -89,8 +105,13 @@ impl Record {
                 dir.display()
             )));
         }
+        // An empty file keeps a backup unknown. The next record in the parent would adopt it.
+        let unknown = earlier.other_histories.iter().map(|dir| dir.join(FILE));
+        for file in unknown.filter(|file| file.try_exists().is_ok_and(|exists| !exists)) {
+            replace(&file, &[])?;
+        }
         let ends = known.iter().map(|(_, record)| &record.end);
-        if self.end.has_formed_again(ends) {
+        if self.end.has_formed_again(ends.clone()) {
             return Err(CliError::new(
                 "the log does not continue any backup in the storage, so the group has lost its \
                  data, or is another group. Restore a backup. To continue without that data, give \
@@ -98,13 +119,18 @@ impl Record {
                  (docs/guides/changes.md#backups-of-another-history)",
             ));
         }
+        // Without terms, the backups of a group that was rolled back would look like a clone's.
+        let is_ahead = |end: &&LogEnd| {
+            end.is_proven() && end.last_entry > self.end.last_entry && end.continues(&self.end)
+        };
+        self.ahead = ends.filter(is_ahead).cloned().collect();
         // After a clock step, the times of the backups are out of order.
         known.sort_by_key(|(_, record)| record.end.last_entry);
         // A clone continues all backups of an idle original, so each host keeps its newest one.
         let mut hosts = BTreeSet::from([self.host.clone(), None]);
         for (dir, record) in known.into_iter().rev() {
-            let is_last_of_host = hosts.insert(record.host);
-            match self.end.continues(&record.end) && !is_last_of_host {
+            let is_last_of_host = hosts.insert(record.host.clone());
+            match self.continues(&record) && !is_last_of_host {
                 true => earlier.continued.insert(0, dir),
                 false => earlier.other_histories.insert(0, dir),
             }
@@ -138,12 +164,7 @@ impl Record {
 
     fn write(&self, file: &Path) -> Result<(), CliError> {
         let line = serde_json::to_vec(self).map_err(CliError::of)?;
-        replace_file(&*Env::real().files, file, &[&line, b"\n"]).map_err(|error| {
-            CliError::new(format!(
-                "cannot write {}: {error}. Check the free space, and the owner of its directory",
-                file.display()
-            ))
-        })
+        replace(file, &[&line, b"\n"])
     }
 }
 
@@ -152,6 +173,15 @@ impl std::fmt::Display for Record {
         let host = self.host.as_deref().unwrap_or("an unrecorded host");
         write!(out, "generation {} on {host}", self.end.group)
     }
+}
+
+fn replace(file: &Path, pieces: &[&[u8]]) -> Result<(), CliError> {
+    replace_file(&*Env::real().files, file, pieces).map_err(|error| {
+        CliError::new(format!(
+            "cannot write {}: {error}. Check the free space, and the owner of its directory",
+            file.display()
+        ))
+    })
 }
 
 fn read(file: &Path) -> std::io::Result<Option<Record>> {
@@ -167,10 +197,7 @@ pub(super) mod tests {
     use super::*;
 
     pub fn record(group: &str, log_id: u64) -> Record {
-        Record {
-            end: LogEnd::unrecorded(group.into(), Some(log_id)),
-            host: None,
-        }
+        Record::new(LogEnd::unrecorded(group.into(), Some(log_id)), None)
     }
 
     /// Returns the ids of the continued and of the other backups. A backup is `HOST LAST_ENTRY`, or
@@ -210,6 +237,52 @@ pub(super) mod tests {
             let expected = expected.map(|ids| ids.map(String::from));
             assert_eq!(compare(backups), expected, "{backups:?}");
         }
+    }
+
+    /// Stores a backup of the host `a`, whose terms begin at the given entries. Returns the number
+    /// of the earlier backups that it continues.
+    fn take(backups: &mut Vec<PathBuf>, storage: &Path, terms: &[u64], last_entry: u64) -> usize {
+        let term = |first: &u64| serde_json::json!({"term": first, "first": first, "stamp": 7});
+        let terms: Vec<_> = terms.iter().map(term).collect();
+        let fields = serde_json::json!({
+            "group": "g", "last_entry": last_entry, "terms": terms, "host": "a"
+        });
+        let mut record: Record = serde_json::from_value(fields).unwrap();
+        let earlier = record.compare(backups).unwrap();
+        let dir = storage.join(backups.len().to_string());
+        fs::create_dir(&dir).unwrap();
+        record.store(&dir).unwrap();
+        record.store(storage).unwrap();
+        backups.push(dir);
+        earlier.continued.len()
+    }
+
+    #[test]
+    fn a_clone_with_the_same_host_spares_the_later_backups_of_an_idle_original() {
+        let (storage, mut backups) = (tempfile::tempdir().unwrap(), Vec::new());
+        let (original, clone) = (&[1][..], &[1, 6][..]);
+        for (terms, last_entry, continued) in [
+            (original, 5, 0),
+            (clone, 8, 1),
+            (original, 5, 1),
+            (clone, 9, 2),
+            (original, 5, 2),
+        ] {
+            let found = take(&mut backups, storage.path(), terms, last_entry);
+            assert_eq!(found, continued, "backup {}", backups.len());
+        }
+    }
+
+    #[test]
+    fn a_backup_without_a_record_stays_unknown_after_the_shared_record_is_replaced() {
+        let (storage, mut backups) = (tempfile::tempdir().unwrap(), Vec::new());
+        take(&mut backups, storage.path(), &[1], 5);
+        let unknown = storage.path().join("unknown");
+        fs::create_dir(&unknown).unwrap();
+        backups.push(unknown.clone());
+        fs::write(storage.path().join(FILE), "damaged").unwrap();
+        take(&mut backups, storage.path(), &[1], 6);
+        assert_eq!(fs::read(unknown.join(FILE)).unwrap(), b"");
     }
 
     #[test]

@@ -118,7 +118,7 @@ mod tests {
         let series = Series::open(dir)?;
         fs::create_dir_all(series.incomplete().join("log")).unwrap();
         record.store(&series.incomplete())?;
-        let earlier = record.compare(&series.backups()?)?;
+        let earlier = record.clone().compare(&series.backups()?)?;
         series.add(&earlier.continued, second * 1000, 2)
     }
 

@@ -65,7 +65,7 @@ impl Backup {
         records.is_some_and(|(own, earlier)| {
             // The clone of an idle group continues all backups of its original.
             let hosts = own.host.as_ref().zip(earlier.host.as_ref());
-            own.end.continues(&earlier.end) && hosts.is_none_or(|(own, other)| own == other)
+            own.continues(earlier) && hosts.is_none_or(|(own, other)| own == other)
         })
     }
 
@@ -103,7 +103,9 @@ impl fmt::Display for Backup {
         write!(out, "{time} ({}, id {}, ", HumanBytes(self.bytes), self.id)?;
         match &self.record {
             // Version 1.2.0 recorded no host.
-            Some(Record { end, host: None }) if !self.voters.is_empty() => {
+            Some(Record {
+                end, host: None, ..
+            }) if !self.voters.is_empty() => {
                 let voters = Vec::from_iter(self.voters.iter().cloned()).join(" ");
                 write!(out, "generation {} with the voters {voters})", end.group)
             }
