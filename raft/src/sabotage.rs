@@ -346,6 +346,8 @@ registry! {
     SpareOfTwin = "spare-of-twin";
     /// A voter accepts the copy of a node as soon as the original is down.
     CopyForgotten = "copy-forgotten";
+    /// A cloned node with new peer addresses starts beside its original, at the same name server.
+    CloneRegisters = "clone-registers";
     /// A log continues every shorter backup with its generation and its log id.
     IndexProvesBackup = "index-proves-backup";
     /// A leader keeps sending entries to a replica that does not respond to earlier entries.

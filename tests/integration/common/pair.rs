@@ -85,8 +85,15 @@ impl Pair {
         self.connect(at).await;
     }
 
-    /// Starts one more broker.
+    /// Starts one more broker, and waits until it has bound its ports. `free_port` would otherwise
+    /// return them again.
     pub async fn add(&mut self, text: &str) {
+        self.launch(text);
+        self.connect(self.brokers.len() - 1).await;
+    }
+
+    /// Starts one more broker, which may fail.
+    pub fn launch(&mut self, text: &str) {
         let (at, port) = (self.brokers.len(), free_port());
         // Disable the disk usage limits, because other programs may fill this machine's disk.
         let text =
@@ -99,9 +106,6 @@ impl Pair {
         std::fs::write(&broker.file, text).expect("a file");
         self.brokers.push(broker);
         self.spawn(at);
-        // Wait until the broker has bound its ports, so that `free_port` does not return them
-        // again.
-        self.connect(at).await;
     }
 
     /// Returns the data directory of a broker, which need not have been added yet.

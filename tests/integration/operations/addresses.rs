@@ -231,6 +231,28 @@ async fn a_dledger_group_moves_to_new_addresses_and_rejects_swapped_directories(
     }
 }
 
+#[apply(simulated)]
+async fn a_cloned_group_with_new_addresses_does_not_start_at_the_name_server() {
+    for mode in [Mode::DLedger, Mode::Controller] {
+        let mut group = Group::start(mode, &[1, 2, 3]).await;
+        for at in 0..VOTERS {
+            let (original, clone) = (group.brokers.store(at), group.brokers.store(VOTERS + at));
+            let copied = Command::new("cp")
+                .arg("-a")
+                .args([original, clone])
+                .status();
+            assert!(copied.expect("cp runs").success());
+            let originals = std::mem::replace(&mut group.hosts, vec![11, 12, 13]);
+            let file = format!("{BROKER}{}", group.lines(at));
+            group.hosts = originals;
+            group.brokers.launch(&file);
+            let original = format!("which runs at 127.0.0.{}:", at + 1);
+            group.brokers.until_said(VOTERS + at, &original).await;
+        }
+        group.check().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn a_restore_is_refused_while_the_moved_group_is_running() {

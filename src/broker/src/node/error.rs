@@ -101,6 +101,21 @@ pub enum StartError {
         /// The peer address of the other broker.
         other: String,
     },
+    /// The owner of the data directory still runs at an address that the directory records.
+    #[error(
+        "{dir} is a copy of the data directory of {node}, which runs at {original}. At the same \
+         name server, this node could take the sends of that group. To move the node, stop it \
+         there first. To run a copy, remove namesrvAddr and -n for its first start \
+         (docs/guides/runbooks.md#move-nodes-to-new-addresses)"
+    )]
+    Cloned {
+        /// The data directory.
+        dir: PathBuf,
+        /// The node that the data directory belongs to.
+        node: NodeName,
+        /// The peer address of the running node.
+        original: String,
+    },
     /// A certificate or the cluster secret cannot be read.
     #[error(transparent)]
     Tls(#[from] crate::tls::TlsError),

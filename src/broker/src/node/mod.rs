@@ -160,6 +160,7 @@ async fn assemble(
         None
     };
 
+    voter_list::check_not_cloned(&config, &env).await?;
     controller_voters::locate(&mut config, &env).await?;
     let role_files = RoleFiles::new(&env, &config.dir);
     let mut history = role_files.take()?;

@@ -3,20 +3,28 @@
 //! The operator often replaces the voters in the file before a recovery, and a service manager may
 //! start the node with that file. A start therefore only adds addresses. The node drops the
 //! earlier addresses when it has caught up with a leader.
+//!
+//! The earlier addresses also lead a cloned node to its original. See [`check_not_cloned`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorumlog_config::{Config, check_address};
-use quorumlog_raft::Group;
-use quorumlog_raft::env::Files;
-use quorumlog_raft::log::AddressList;
+use quorumlog_raft::env::{Env, Files};
+use quorumlog_raft::log::{AddressList, identity_in};
+use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::{Group, NodeName, roll_call};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+
+use super::StartError;
 
 /// The interval at which the scrub checks the other small files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest delay of a start by an earlier address, including the lookup of its name.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// The treatment of the recorded addresses that the configuration lacks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,6 +43,42 @@ fn configured(config: &Config) -> BTreeSet<String> {
     // A single broker has no peer address.
     voters.retain(|address| check_address(address).is_ok());
     voters
+}
+
+/// Checks that the owner of this data directory does not run at an earlier address of the voters.
+///
+/// A cloned group with new peer addresses elects its own leader, and registers under the original's
+/// `brokerName`. It would then receive the original's sends. Without a name server, it is harmless.
+///
+/// # Errors
+///
+/// Fails if a process with this node's identity and with data answers a roll call.
+pub(super) async fn check_not_cloned(config: &Config, env: &Env) -> Result<(), StartError> {
+    let Some(owner) = identity_in(&*env.files, &config.dir) else {
+        return Ok(());
+    };
+    if config.name_servers.is_empty() || sabotage::on(Sabotage::CloneRegisters) {
+        return Ok(());
+    }
+    let recorded = AddressList::Voters.read(&*env.files, &config.dir);
+    let earlier = &recorded.unwrap_or_default() - &configured(config);
+    let own = config.group.peers.get(&config.group.node);
+    let ask = async |address: &String| {
+        let call = roll_call(&*env.net, own?, address, ANSWER_WITHIN);
+        let answer = timeout(ANSWER_WITHIN, call).await.ok()?.ok()?;
+        // Other ids prove nothing: an earlier address may be another name of a current peer.
+        let is_original = answer.node == owner.node && answer.group == owner.group;
+        (is_original && !answer.is_blank).then(|| address.clone())
+    };
+    let originals = join_all(earlier.iter().map(ask)).await;
+    match originals.into_iter().flatten().next() {
+        Some(original) => Err(StartError::Cloned {
+            dir: config.dir.clone(),
+            node: NodeName(owner.node),
+            original,
+        }),
+        None => Ok(()),
+    }
 }
 
 /// Adds the voters of a node that has started. Blocks on disk I/O.
