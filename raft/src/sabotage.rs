@@ -348,6 +348,22 @@ registry! {
     CopyForgotten = "copy-forgotten";
     /// A cloned node with new peer addresses starts beside its original, at the same name server.
     CloneRegisters = "clone-registers";
+    /// A leader stays although each of its majorities needs a slow link.
+    SlowLeaderStays = "slow-leader-stays";
+    /// The mark of a node that has given way is ignored.
+    GivesWayAgain = "gives-way-again";
+    /// A late replica is slow at any output of its leader.
+    FloodIsSlow = "flood-is-slow";
+    /// A replica is late although the leader's own disk is as slow.
+    OwnDiskIgnored = "own-disk-ignored";
+    /// A slow replica stays in the in-sync set.
+    SlowReplicaInSync = "slow-replica-in-sync";
+    /// An expired write does not lower the bytes in flight.
+    ExpiryIgnored = "expiry-ignored";
+    /// The measured round trip of a connection never rises.
+    RoundTripFixed = "round-trip-fixed";
+    /// A candidate yields in every round of its pre-votes.
+    YieldsAgain = "yields-again";
     /// A log continues every shorter backup with its generation and its log id.
     IndexProvesBackup = "index-proves-backup";
     /// A leader keeps sending entries to a replica that does not respond to earlier entries.

@@ -152,6 +152,7 @@ pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> Pee
             .map(|vote| (vote.term, vote.voted_for)),
         last: log.appended(),
         leads: None,
+        slowness: Default::default(),
         disk_percent: 0,
         contacts: Default::default(),
         accepts: None,

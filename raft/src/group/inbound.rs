@@ -21,12 +21,14 @@ use super::election::rules::Objection;
 use super::gate::disk_space::DiskSpace;
 use super::leadership::connectivity::Connectivity;
 use super::leadership::contact::LeaderContact;
+use super::leadership::monitor::Monitor;
 use super::maintenance::install::Install;
 use super::membership::lost_data::LostDataGuard;
 use super::promotion::replica::Replica;
 use crate::log::{Log, Wanted};
 use crate::peer::{
-    ConfigChecksum, Inbound, InboundError, PeerStatus, Report, Response, Responses, SnapshotPart,
+    ConfigChecksum, Inbound, InboundError, PeerStatus, Report, Response, Responses, Slowness,
+    SnapshotPart,
 };
 use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{
@@ -44,6 +46,7 @@ pub(crate) struct RaftInbound {
     pub service: Arc<dyn PeerService>,
     pub leader_contact: Arc<LeaderContact>,
     pub connectivity: Arc<Connectivity>,
+    pub monitor: Arc<Monitor>,
     pub view: watch::Receiver<View>,
     pub applied: watch::Receiver<AppliedAt>,
     pub lost_data: Arc<LostDataGuard>,
@@ -207,6 +210,10 @@ impl Inbound for RaftInbound {
         Some(PeerStatus {
             levels: Levels { applied, max },
             leads,
+            slowness: Slowness {
+                has_given_way: self.election.has_given_way(),
+                has_slow_disks: self.monitor.speeds.borrow().has_slow_disks(),
+            },
             contacts: self.connectivity.contacts(),
             accepts: self.disk_space.accepts(),
             disk_percent: self.disk_space.percent(),

@@ -12,12 +12,14 @@ use tokio::sync::watch;
 
 use super::config::RaftConfig;
 use super::election::observer::Observer;
+use super::election::slow_leader::SlowLeader;
 use super::gate::admission::{self, GateInput, LastOpen};
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::{Budget, ProposeError};
 use super::gate::quorum::Quorum;
 use super::gate::storing::{self, OwnDisk, Voter};
 use super::leadership::connectivity::Connectivity;
+use super::leadership::monitor::Monitor;
 use super::leadership::transfer::Transfers;
 use super::maintenance::install::Install;
 use super::membership::fencing::Fencing;
@@ -48,6 +50,7 @@ pub(super) struct Inner {
     /// The state of the master/slave protocol, or `None` in other modes.
     pub replica: Option<Arc<Replica>>,
     pub connectivity: Arc<Connectivity>,
+    pub monitor: Arc<Monitor>,
     pub transfers: Arc<Transfers>,
     /// Becomes true when this node must restart to give up entries that a majority has lost.
     pub is_outvoted: watch::Sender<bool>,
@@ -92,6 +95,15 @@ impl Drop for ClosedGate<'_> {
 }
 
 impl Inner {
+    pub fn slow_leader(&self) -> SlowLeader {
+        SlowLeader {
+            connectivity: self.connectivity.clone(),
+            monitor: self.monitor.clone(),
+            transfers: self.transfers.clone(),
+            observer: self.election.clone(),
+        }
+    }
+
     pub fn gate_input(&self) -> GateInput {
         let metrics = self.metrics.borrow_watched();
         let view = self.view.borrow();

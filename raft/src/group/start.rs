@@ -24,6 +24,7 @@ use super::inbound::RaftInbound;
 use super::inner::Inner;
 use super::leadership::connectivity::Connectivity;
 use super::leadership::contact::LeaderContact;
+use super::leadership::monitor::Monitor;
 use super::leadership::transfer::Transfers;
 use super::maintenance::install::{self, Install};
 use super::maintenance::remedy::with_remedy;
@@ -281,6 +282,7 @@ async fn start_core(
     Ok(Inner {
         metrics: raft.metrics(),
         install: Arc::new(Install::new(log.clone(), !config.campaigns())),
+        monitor: Monitor::new(log.clone(), links.clone(), views.core.subscribe()),
         transfers: Transfers::new(connectivity.clone(), disk_space.clone()),
         config,
         us: recovered.us,
@@ -359,6 +361,7 @@ fn spawn_replication(node: &Inner, listener: Box<dyn PeerListener>, views: Views
         service: node.service.clone(),
         leader_contact: node.connectivity.leader_contact.clone(),
         connectivity: node.connectivity.clone(),
+        monitor: node.monitor.clone(),
         view: node.view.clone(),
         applied: node.applied.clone(),
         lost_data: node.lost_data.clone(),
@@ -416,6 +419,7 @@ fn spawn_data_voter(node: &Inner) {
     let Inner { tasks, raft, .. } = node;
     let transfer = node.transfers.clone().avoid_full_disk();
     tasks.spawn("transfer from a full disk", transfer);
+    tasks.spawn("resignation of a slow leader", node.slow_leader().run());
     let links = node.links.clone();
     let view = node.view.clone();
     let record = roles::record(raft.clone(), links, view, node.changing_voters.clone());
@@ -440,6 +444,7 @@ fn spawn_witness(node: &Inner, boundaries: Boundaries) {
 fn spawn_monitors(node: &Inner, fatal: Fatal) {
     let Inner { tasks, env, .. } = node;
     tasks.spawn("disk space", node.disk_space.clone().watch(env.clone()));
+    tasks.spawn("speed of the replicas", node.monitor.clone().run());
     let connectivity = node.connectivity.clone();
     let election = node.election.clone();
     tasks.spawn("statuses of the peers", async move {

@@ -34,7 +34,7 @@ pub(crate) use self::wire::codec::SnapshotPart;
 pub use self::wire::frame::CALL_BYTES_MAX;
 pub(crate) use self::wire::group_name::GroupName;
 pub(crate) use self::wire::handshake::Identity;
-pub(crate) use self::wire::peer_status::{ConfigChecksum, Contacts, PeerStatus, Report};
+pub(crate) use self::wire::peer_status::{ConfigChecksum, Contacts, PeerStatus, Report, Slowness};
 
 #[cfg(test)]
 mod tests;

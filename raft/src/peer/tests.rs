@@ -98,6 +98,7 @@ impl Inbound for Shared {
         Some(PeerStatus {
             incarnation: 4,
             is_founder: false,
+            slowness: Default::default(),
             needs_resync: true,
             voted: Some((3, 1)),
             last: None,

@@ -15,7 +15,7 @@ use openraft::vote::{RaftLeaderId, RaftVote as _};
 
 use super::RaftNode;
 use super::entry::{RaftVote, TypeConfig, VoteRequest, VoteResponse, raft_log_id};
-use crate::types::{EntryId, NodeId};
+use crate::types::{EntryId, NodeId, UNKNOWN_CANDIDATE};
 
 /// Returns `request` with the flag of a transfer. Only [`vote_despite_lease`] honours that flag.
 pub(crate) fn forced(request: VoteRequest) -> VoteRequest {
@@ -35,6 +35,11 @@ pub(crate) fn promise_request(term: u64, candidate: NodeId) -> VoteRequest {
     let vote = RaftVote::from_leader_id(RaftLeaderId::new(term, candidate), false);
     let last = raft_log_id(EntryId { term, index: 0 });
     forced(VoteRequest::new(vote, Some(last)))
+}
+
+/// Gives up the leadership of `term`. Has no effect if this node has voted in a later term.
+pub(crate) async fn resign(raft: &RaftNode, term: u64) {
+    let _ = vote_despite_lease(raft, promise_request(term + 1, UNKNOWN_CANDIDATE)).await;
 }
 
 /// Handles a vote request as if this node had granted no lease.

@@ -126,3 +126,38 @@ async fn a_stall_of_all_disks_causes_no_election() {
     proposal.result().await.unwrap();
     assert_eq!(term(&cluster, leader), before);
 }
+
+/// The other voters campaign in vain, and their pre-votes cross those of the only possible leader.
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn the_highest_id_wins_soon_if_only_its_links_remain() {
+    const HUB: NodeId = 5;
+    let uplink = Uplink {
+        delay: Duration::from_millis(25),
+        bytes_per_ms: None,
+    };
+    let cluster = Cluster::new(HUB);
+    (1..=HUB).for_each(|node| cluster.cuts.set_uplink(node, uplink));
+    let cluster = cluster.start_all().await;
+    for number in 0..20 {
+        cluster.acknowledge(&[number]).await;
+        cluster.all_have(number + 1).await;
+        // This fails if the hub does not lead yet.
+        let _ = cluster.group(HUB).transfer_to(1).await;
+        let leader = cluster.leader().await;
+        assert_ne!(leader, HUB);
+        sleep(Duration::from_secs(1)).await;
+        cluster.cuts.isolate(leader);
+        for one in 1..HUB {
+            (1..one).for_each(|other| cluster.cuts.cut_off(one, other));
+        }
+        let begun = Instant::now();
+        cluster.leader_among(&[HUB]).await;
+        let took = begun.elapsed();
+        assert!(
+            took < Duration::from_millis(1500),
+            "the election took {took:?}"
+        );
+        cluster.cuts.heal();
+        sleep(Duration::from_secs(6)).await;
+    }
+}

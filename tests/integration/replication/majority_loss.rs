@@ -29,8 +29,9 @@ async fn a_short_lapse_of_the_lease_keeps_the_order_of_a_connection() {
     };
     let term = number("raftTerm").await;
     for round in 0..10_i64 {
-        // Vary the time between the last heartbeat and the pause.
-        sleep(Duration::from_millis(100 + 7 * round as u64)).await;
+        // Vary the time between the last heartbeat and the pause. With a lapse in every second, the
+        // followers would be slow, and the leader would give way.
+        sleep(Duration::from_millis(2100 + 7 * round as u64)).await;
         followers.iter().for_each(|at| cluster.pause(*at));
         let send = async |after_ms: u64| {
             sleep(Duration::from_millis(after_ms)).await;
@@ -203,4 +204,24 @@ fn assert_outcome_prefixes(events: &[Event], lost: u64) {
     }
     assert!(begun.is_empty(), "never answered: {begun:?}");
     assert!(answers >= 20, "only {answers} answers");
+}
+
+/// The pause outlasts `writeHoldTimeout`, so the expired lease alone would cause a refusal.
+#[apply(simulated)]
+async fn a_leader_that_resumes_forwards_the_sends_in_its_sockets() {
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
+    for pause_ms in [1500, 4000, 20_000] {
+        let leader = cluster.leader().await;
+        let connection = cluster.connect(leader).await;
+        cluster.pause(leader);
+        sleep(Duration::from_millis(pause_ms)).await;
+        let resume = async {
+            sleep(Duration::from_millis(100)).await;
+            cluster.resume(leader);
+        };
+        let message = Message::new(TOPIC, 0, &format!("{pause_ms}"), "body");
+        let (outcome, ()) = tokio::join!(send_once(&connection, &message), resume);
+        assert!(outcome.stored().is_some(), "{pause_ms}: {outcome:?}");
+        cluster.wait_serving().await;
+    }
 }

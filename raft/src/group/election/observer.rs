@@ -9,7 +9,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::lost_tail::LostTail;
-use super::rules::{Candidate, Facts, Objection};
+use super::rules::{Candidate, Facts, MARKED_FOR, Objection};
 use crate::group::config::RaftConfig;
 use crate::group::leadership::contact::LeaderContact;
 use crate::group::membership::lost_data::LostDataGuard;
@@ -30,6 +30,7 @@ struct Events {
     campaigned: Option<Instant>,
     election: Option<Instant>,
     resigned: Option<Instant>,
+    yielded: Option<Instant>,
     /// The latest pre-vote that this node has granted to each node.
     supported: BTreeMap<NodeId, Instant>,
 }
@@ -83,6 +84,8 @@ impl Observer {
         events
             .lost_tail
             .take_if(|tail| tail.has_caught_up(ends.durable));
+        let since_contact = self.leader_contact.silence();
+        events.yielded.take_if(|at| at.elapsed() > since_contact);
         let recent = |node| {
             let (at, status) = events.statuses.get(node)?;
             (at.elapsed() <= lease).then_some(*status)
@@ -101,11 +104,12 @@ impl Observer {
             resync,
             restart: events.lost_tail.as_ref().map(LostTail::facts),
             since_start: self.started.elapsed(),
-            since_contact: self.leader_contact.silence(),
+            since_contact,
             since_disconnect: since(events.disconnected),
             since_campaign: since(events.campaigned),
             since_election: since(events.election),
             since_resignation: since(events.resigned),
+            since_yield: since(events.yielded),
             since_support: supported.map(|(node, at)| (*node, at.elapsed())).collect(),
         }
     }
@@ -134,7 +138,17 @@ impl Observer {
 
     /// Returns whether this node abandons the pre-vote that it began at `since`.
     pub fn has_yielded(&self, since: Instant) -> bool {
-        self.facts().yields(since.elapsed())
+        let yields = self.facts().yields(since.elapsed());
+        if yields {
+            self.events.lock().yielded.get_or_insert_with(Instant::now);
+        }
+        yields
+    }
+
+    /// Returns whether this node has the mark of `slow_leader`.
+    pub fn has_given_way(&self) -> bool {
+        let resigned = self.events.lock().resigned;
+        !self.config.is_witness && resigned.is_some_and(|at| at.elapsed() < MARKED_FOR)
     }
 
     /// Checks that this node may take part in a transfer of the leadership.

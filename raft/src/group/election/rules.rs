@@ -16,8 +16,10 @@ const CAMPAIGN_STEP: Duration = Duration::from_millis(60);
 const TIMER_LEASES_MAX: u32 = 4;
 /// Number of leases for which a node that has truncated its log waits for an unresponsive voter.
 const UNRESPONSIVE_LEASES: u32 = 4;
-/// Number of leases for which a witness does not campaign after it has resigned.
-const PAUSED_LEASES: u32 = 8;
+/// Number of leases for which a node does not campaign after it has resigned.
+pub(super) const PAUSED_LEASES: u32 = 8;
+/// The time for which a data voter has the mark of `slow_leader` after it has resigned.
+pub(super) const MARKED_FOR: Duration = Duration::from_secs(30 * 60);
 /// Number of leases for which a voter with a more recent log has precedence.
 const AHEAD_LEASES: u32 = 10;
 /// Replaces [`AHEAD_LEASES`] after a truncation, if the voter can dial a majority. With the default
@@ -54,8 +56,10 @@ pub(crate) struct Facts {
     pub since_campaign: Duration,
     /// The time since this node last asked for a vote or a pre-vote, or was asked for a vote.
     pub since_election: Duration,
-    /// The time since this witness resigned for lack of progress.
+    /// The time since this node resigned for lack of progress.
     pub since_resignation: Duration,
+    /// The time since this node first abandoned a pre-vote after its last contact with a leader.
+    pub since_yield: Duration,
     /// The time since this node last granted a pre-vote to each node.
     pub since_support: BTreeMap<NodeId, Duration>,
 }
@@ -100,6 +104,8 @@ pub(crate) enum Objection {
     TailNotNeeded,
     #[error("it is a witness, and has resigned because no data node stored its tail")]
     Resigned,
+    #[error("its links were too slow while it led, so the other voters have the first turn")]
+    GaveWay,
 }
 
 /// The time of a node's next campaign. Every campaign begins with a pre-vote.
@@ -124,7 +130,18 @@ impl Facts {
         if self.since_start <= self.lease && !sabotage::on(Sabotage::NoRestartLease) {
             return Err(Objection::LeaseMayHold);
         }
+        if candidate.node == self.view.node && self.is_giving_way() {
+            return Err(Objection::GaveWay);
+        }
         self.check_restart(candidate)
+    }
+
+    /// Applies the steps 3 and 4 of `slow_leader`. The timer of another voter expires within two
+    /// leases.
+    fn is_giving_way(&self) -> bool {
+        let is_paused = self.since_resignation < self.lease * PAUSED_LEASES;
+        let is_early = self.since_contact < 2 * self.lease + CAMPAIGN_STEP;
+        !self.is_witness && self.since_resignation < MARKED_FOR && (is_paused || is_early)
     }
 
     /// Decides when this voter campaigns if no leader contacts it.
@@ -140,9 +157,13 @@ impl Facts {
     /// Decides whether this node abandons its pre-vote, which began `since_pre_vote` ago. If both
     /// of two crossing pre-votes succeeded, the candidates would split the vote. The candidate with
     /// the higher id therefore yields. Its grant shows that the other log is at least as recent.
+    ///
+    /// A node yields in only one round, because the other candidates may reach no majority.
     pub fn yields(&self, since_pre_vote: Duration) -> bool {
+        let has_yielded = since_pre_vote < self.since_yield && self.since_yield < Duration::MAX;
         let mut lower = self.since_support.range(..self.view.node);
         lower.any(|(_, since)| *since <= since_pre_vote)
+            && (!has_yielded || sabotage::on(Sabotage::YieldsAgain))
             && !sabotage::on(Sabotage::CrossingPreVotesSucceed)
     }
 

@@ -23,8 +23,8 @@ use crate::group::leadership::connectivity::Connectivity;
 use crate::group::leadership::transfer::{Reason, Transfers};
 use crate::peer::Activity;
 use crate::sabotage::{self, Sabotage};
-use crate::storage::forced_vote::{promise_request, vote_despite_lease};
-use crate::types::{Role, UNKNOWN_CANDIDATE, View};
+use crate::storage::forced_vote::resign;
+use crate::types::{Role, View};
 
 /// Interval at which a leading witness looks for a successor.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -98,7 +98,7 @@ impl WitnessLeadership {
             }
             // openraft ends a failed transfer with the election timer, which a witness lacks.
             if self.transfers.has_started(term) {
-                return self.resign(term).await;
+                return resign(&self.connectivity.raft, term).await;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -107,13 +107,7 @@ impl WitnessLeadership {
              data nodes, and check their disks and network paths"
         );
         self.observer.record_resignation();
-        self.resign(term).await;
-    }
-
-    /// Gives up the leadership of `term`. Has no effect if this node has voted in a later term.
-    async fn resign(&self, term: u64) {
-        let request = promise_request(term + 1, UNKNOWN_CANDIDATE);
-        let _ = vote_despite_lease(&self.connectivity.raft, request).await;
+        resign(&self.connectivity.raft, term).await;
     }
 }
 

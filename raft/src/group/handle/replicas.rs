@@ -8,8 +8,8 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 
 use crate::env::DEAD_AFTER;
-use crate::group::Group;
 use crate::group::membership::roles;
+use crate::group::{Group, ServedBytes, Speeds};
 use crate::peer::Link;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, InSync, NodeId, Role};
@@ -43,6 +43,34 @@ impl Group {
             Role::Leader => members.filter(keeps_up).collect(),
             _ => BTreeSet::new(),
         }
+    }
+
+    /// Returns the speeds of the last second.
+    pub fn speeds(&self) -> Speeds {
+        self.inner.monitor.speeds.borrow().clone()
+    }
+
+    /// Returns whether the leader has found its own disk, or that of a replica, to be slow.
+    pub fn has_slow_disks(&self) -> bool {
+        let leader = self.inner.view.borrow().leader;
+        match leader.and_then(|leader| self.inner.links.get(leader)) {
+            Some(link) => link
+                .recent_status(DEAD_AFTER)
+                .is_some_and(|status| status.slowness.has_slow_disks),
+            None => self.inner.monitor.speeds.borrow().has_slow_disks(),
+        }
+    }
+
+    /// Sets the counter of the bytes that this node sends to consumers. They share its link with
+    /// the replicas. The counter is read every second, and only the first call has an effect.
+    pub fn count_served_bytes(&self, counter: ServedBytes) {
+        let _ = self.inner.monitor.served_bytes.set(counter);
+    }
+
+    /// Returns whether this process has resumed from a pause within the last second. Its knowledge
+    /// of the other nodes may then be outdated.
+    pub fn has_just_resumed(&self) -> bool {
+        self.inner.monitor.has_just_resumed()
     }
 
     /// Returns whether `node` has rejected an entry from this leader, for example because its disk

@@ -56,6 +56,24 @@ impl Group {
         }
     }
 
+    /// Like [`Group::transfer_to`], but resigns if this leader's links are too slow for a transfer.
+    /// Returns the next leader, which can then be another voter than `node`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the transfer, unless this node has resigned and another one leads.
+    pub async fn transfer_or_resign(&self, node: NodeId) -> Result<NodeId, TransferError> {
+        match self.transfer_to(node).await {
+            Ok(()) => Ok(node),
+            Err(error) => self.inner.slow_leader().replace_transfer(error).await,
+        }
+    }
+
+    /// Returns whether this node has resigned because of slow links within the last 30 minutes.
+    pub fn has_given_way(&self) -> bool {
+        self.inner.election.has_given_way()
+    }
+
     /// Transfers leadership if this node is the leader, then stops the node and closes its log. The
     /// node sends no response after this returns.
     pub async fn shutdown(&self) {

@@ -97,7 +97,12 @@ impl Connectivity {
 
     /// Requests the status of one peer, and records its consequences.
     async fn poll_peer(&self, link: &Link) -> Option<PeerStatus> {
-        let status = link.peer_status(POLL_TIMEOUT).await;
+        // A follower forwards on its main connection, so it must notice a stall of that connection.
+        let leads = self.view.borrow().role == Role::Leader;
+        let status = match leads {
+            true => link.hedged_status(POLL_TIMEOUT).await,
+            false => link.peer_status(POLL_TIMEOUT).await,
+        };
         let with_leader = status.filter(|status| status.contacts.active_leader.is_some());
         if let Some(index) = with_leader.and_then(|status| status.stored) {
             let commits = &self.leader_contact.commits;
@@ -207,6 +212,19 @@ impl Connectivity {
     /// Returns the peers that respond on this node's connections.
     pub fn reached_peers(&self) -> BTreeSet<NodeId> {
         self.peers_where(|link| link.responds() && !self.has_stalled(link))
+    }
+
+    /// Returns whether a small request to `peer` has recently waited in the network.
+    pub fn is_congested(&self, peer: NodeId) -> bool {
+        let link = self.links.get(peer);
+        link.is_some_and(|link| link.was_congested(SILENT_AFTER))
+    }
+
+    /// Returns whether `peer` has reported that it gave way as a slow leader within 30 minutes.
+    pub fn has_given_way(&self, peer: NodeId) -> bool {
+        let link = self.links.get(peer);
+        let status = link.and_then(|link| link.recent_status(Duration::MAX));
+        status.is_some_and(|status| status.slowness.has_given_way)
     }
 
     /// Returns the start of this node's connection to `peer`, if it has one. The peer cannot have

@@ -20,6 +20,8 @@ use tokio::time::{sleep, timeout};
 
 use super::connectivity::Connectivity;
 use crate::group::gate::disk_space::DiskSpace;
+use crate::peer::Link;
+use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, NodeName, Role, View, WriteKind};
 
 /// Number of leases within which a successor must be elected.
@@ -87,6 +89,8 @@ struct Voter {
     /// Index of the last entry that the voter has acknowledged.
     matched: u64,
     is_avoided: bool,
+    /// Whether the voter has recently resigned because of slow links.
+    has_given_way: bool,
     /// False for a witness, and for a voter that lacks entries of a leading witness. Such a voter
     /// counts only towards the successor's majority.
     can_lead: bool,
@@ -124,6 +128,7 @@ fn choose(
             without_leader,
             with_leader,
             !voter.is_avoided,
+            !voter.has_given_way,
             voter.matched,
             Reverse(voter.node),
         )
@@ -143,6 +148,23 @@ fn choose(
         }
         _ => Ok(successor.node),
     }
+}
+
+/// Returns whether a voter that has not given way could commit messages on the `others` alone.
+fn can_replace(others: &[Voter], majority: usize) -> bool {
+    let is_fresh = |voter: &&Voter| !voter.has_given_way || sabotage::on(Sabotage::GivesWayAgain);
+    let mut eligible = others
+        .iter()
+        .filter(is_fresh)
+        .filter(|voter| voter.can_lead);
+    eligible.any(|voter| voter.could_commit(others, majority) == Ok(Some(WriteKind::Messages)))
+}
+
+/// Returns the bit of `node` in [`Voter::reaches`].
+fn bit_of(node: NodeId, view: &View) -> u64 {
+    let place = view.voters.iter().position(|voter| *voter == node);
+    let bit = place.and_then(|place| 1_u64.checked_shl(place as u32));
+    bit.unwrap_or(0)
 }
 
 /// Runs the transfers of one node, one at a time.
@@ -209,44 +231,52 @@ impl Transfers {
         is_elected.then_some(()).ok_or(TransferError::NotElected)
     }
 
-    async fn successor(&self, reason: Reason, view: &View) -> Result<NodeId, TransferError> {
+    /// Returns whether the other voters could elect a leader without this node, which has not
+    /// given way itself and could commit messages.
+    pub async fn can_be_replaced(&self, view: &View) -> bool {
+        let others = self.others(view, |_| true).await;
+        can_replace(&others, view.voters.len() / 2 + 1)
+    }
+
+    /// Performs step 1 for the voters whose link `is_asked`.
+    async fn others(&self, view: &View, is_asked: impl Fn(&Link) -> bool + Copy) -> Vec<Voter> {
         let Connectivity { links, config, .. } = &*self.connectivity;
-        let bit = |node| {
-            let place = view.voters.iter().position(|voter| *voter == node);
-            place
-                .and_then(|place| 1_u64.checked_shl(place as u32))
-                .unwrap_or(0)
-        };
         let metrics = self.connectivity.raft.metrics();
         let last = metrics.borrow_watched().last_log_index;
         let ask = |node: NodeId| async move {
-            let link = links.get(node)?;
-            link.lease_grant(view.term)
-                .filter(|grant| grant.sent.elapsed() < config.timers.election_max)?;
-            let status = link.peer_status(config.timers.election_max).await?;
+            let link = links.get(node).filter(|link| is_asked(link))?;
+            let status = link.hedged_status(config.timers.election_max).await?;
             let matched = link.matched(view.term).unwrap_or_default().index;
             (!status.needs_resync).then(|| Voter {
                 node,
-                bit: bit(node),
+                bit: bit_of(node, view),
                 reaches: status.contacts.reached_voters,
                 accepts: status.accepts,
                 matched,
                 can_lead: !status.is_witness && (!config.is_witness || Some(matched) >= last),
                 is_avoided: self.avoided.borrow().contains(&node),
+                has_given_way: status.slowness.has_given_way,
             })
         };
-        let others: Vec<_> = join_all(view.voters.iter().copied().map(ask))
-            .await
-            .into_iter()
-            .flatten()
-            .collect();
+        let answers = join_all(view.voters.iter().copied().map(ask)).await;
+        answers.into_iter().flatten().collect()
+    }
+
+    async fn successor(&self, reason: Reason, view: &View) -> Result<NodeId, TransferError> {
+        let lease = self.connectivity.config.timers.election_max;
+        let follows = |link: &Link| {
+            let grant = link.lease_grant(view.term);
+            grant.is_some_and(|grant| grant.sent.elapsed() < lease)
+        };
+        let others = self.others(view, follows).await;
         let leader = Voter {
             node: view.node,
-            bit: bit(view.node),
+            bit: bit_of(view.node, view),
             reaches: u64::MAX,
             accepts: self.disk_space.accepts(),
             matched: 0,
             is_avoided: false,
+            has_given_way: false,
             can_lead: false,
         };
         choose(reason, leader, &others, view.voters.len() / 2 + 1)
@@ -290,7 +320,7 @@ mod tests {
 
     /// Parses voters such as `012F`: the nodes that it reaches, `F` for a full disk, and `+` for a
     /// longer log. `-` is a voter that has not reported. The first voter is the leader. `A`
-    /// marks an avoided voter, and `W` a witness.
+    /// marks an avoided voter, `G` a voter that has given way, and `W` a witness.
     fn voters(text: &str) -> Vec<Voter> {
         let voter = |(node, word): (u64, &str)| Voter {
             node,
@@ -302,6 +332,7 @@ mod tests {
             accepts: (!word.contains('F')).then_some(WriteKind::Messages),
             matched: word.contains('+').into(),
             is_avoided: word.contains('A'),
+            has_given_way: word.contains('G'),
             can_lead: !word.contains('W'),
         };
         (0..)
@@ -309,6 +340,29 @@ mod tests {
             .filter(|(_, word)| *word != "-")
             .map(voter)
             .collect()
+    }
+
+    #[test]
+    fn a_leader_gives_way_only_to_an_unmarked_voter_with_another_majority() {
+        for (text, expected) in [
+            ("012 012 012", true),
+            ("012 012G 012", true),
+            ("012 012G 012G", false),
+            ("012 012 012W", true),
+            ("012 012G 012W", false),
+            ("012 012 -", false),
+            ("012 01 02", false),
+            ("012 012 012F", false),
+            ("01234 01234 01234 01234 -", true),
+            ("01234 01234 01234 - -", false),
+        ] {
+            let majority = text.split(' ').count() / 2 + 1;
+            assert_eq!(
+                can_replace(&voters(text)[1..], majority),
+                expected,
+                "{text}"
+            );
+        }
     }
 
     #[test]
@@ -320,6 +374,7 @@ mod tests {
             (Leaving, "012 012F+ 012", Ok(2)),
             (Leaving, "012 012A+ 012", Ok(2)),
             (Leaving, "012 012A -", Ok(1)),
+            (Leaving, "012 012G+ 012", Ok(2)),
             (Leaving, "012 01 -", Ok(1)),
             (Leaving, "012 012W+ 012", Ok(2)),
             (Leaving, "012 012W -", Err(Unavailable)),

@@ -171,6 +171,7 @@ mod tests {
         Some(PeerStatus {
             incarnation: 1,
             is_founder: false,
+            slowness: Default::default(),
             needs_resync: false,
             voted: Some(voted),
             last,

@@ -22,6 +22,8 @@ pub(crate) struct Activity {
     pub rate: Option<f64>,
     /// The latest heartbeat that has a response.
     pub heartbeat: Option<Heartbeat>,
+    /// The last time at which a status request, which needs no disk, was overdue.
+    pub congested: Option<Instant>,
 }
 
 /// The start of a wait for the response to entries.

@@ -63,6 +63,8 @@ pub(crate) struct Conn {
     pub incarnation: u64,
     /// The shortest time in which a control request has had its response, in microseconds.
     round_trip_us: AtomicU64,
+    /// The same minimum since the last call of [`Conn::renew_round_trip`].
+    recent_trip_us: AtomicU64,
 }
 
 /// A pending response. Dropping it unregisters the request.
@@ -109,6 +111,7 @@ impl Conn {
             lease: welcome.lease,
             incarnation: welcome.incarnation,
             round_trip_us: AtomicU64::new(u64::MAX),
+            recent_trip_us: AtomicU64::new(u64::MAX),
         });
         reader.set_bounds(MAX_FRAME_BYTES, HARD_IDLE_TIMEOUT);
         let work = async move {
@@ -154,6 +157,14 @@ impl Conn {
         }
     }
 
+    /// Forgets the latencies from before the previous call, because a path can become longer.
+    pub(crate) fn renew_round_trip(&self) {
+        let recent = self.recent_trip_us.swap(u64::MAX, Ordering::Relaxed);
+        if recent < u64::MAX {
+            self.round_trip_us.store(recent, Ordering::Relaxed);
+        }
+    }
+
     /// Waits until the connection has ended.
     pub(crate) async fn lost(&self) {
         self.lanes.appends.closed().await;
@@ -179,6 +190,7 @@ impl Conn {
         let frame = answer.receive().await?;
         let took_us = sent.elapsed().as_micros() as u64;
         self.round_trip_us.fetch_min(took_us, Ordering::Relaxed);
+        self.recent_trip_us.fetch_min(took_us, Ordering::Relaxed);
         accepted(frame)
     }
 

@@ -50,6 +50,8 @@ const GOOD_AFTER: Duration = Duration::from_secs(1);
 const SPARE_BACKOFF: Duration = Duration::from_secs(2);
 /// The time without a response after which a heartbeat is repeated on the spare connection.
 const HEDGE_AFTER: Duration = Duration::from_millis(10);
+/// The time beyond the round trip after which a status request shows a congested connection.
+const CONGESTED_AFTER: Duration = Duration::from_millis(100);
 /// Maximum number of calls in flight to one peer. Further calls wait.
 pub const CALLS_PER_LINK: usize = 1024;
 /// How long a call to a peer waits for a connection to that peer.
@@ -174,6 +176,25 @@ impl Link {
         self.current().map(|conn| conn.round_trip())
     }
 
+    /// See [`Conn::renew_round_trip`].
+    pub(crate) fn renew_round_trip(&self) {
+        if let Some(conn) = self.current() {
+            conn.renew_round_trip();
+        }
+    }
+
+    /// Returns the number of bytes that the current connection has sent.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        let written = |conn: Arc<Conn>| conn.progress.written_bytes.load(Ordering::Relaxed);
+        self.current().map_or(0, written)
+    }
+
+    /// Returns whether a status request was overdue `within` the given time.
+    pub(crate) fn was_congested(&self, within: Duration) -> bool {
+        let congested = self.activity.lock().congested;
+        congested.is_some_and(|at| at.elapsed() <= within)
+    }
+
     /// Returns the time for which the latest heartbeat has waited in the queues of the path. Half
     /// a round trip does not count, because a long path varies that much without a standing queue.
     pub(crate) fn queueing(&self) -> Duration {
@@ -286,6 +307,10 @@ impl Link {
         if is_stalled || sabotage::on(Sabotage::HeartbeatsBehindEntries) {
             return None;
         }
+        self.spare_of(main)
+    }
+
+    fn spare_of(&self, main: &Conn) -> Option<Arc<Conn>> {
         // The response of another process, such as a copy of the peer, is no grant of this voter.
         let spare = self.signals.spare.lock().clone();
         spare.filter(|spare| {
@@ -305,8 +330,32 @@ impl Link {
 
     /// Requests the peer's status. Returns `None` on any failure or after the timeout `bound`.
     pub(crate) async fn peer_status(&self, bound: Duration) -> Option<PeerStatus> {
-        let answer = tokio::time::timeout(bound, self.ask(Kind::Status, &[])).await;
-        let status = codec::decode_status(&answer.ok()?.ok()?).ok()?;
+        self.ask_status(bound, false).await
+    }
+
+    /// Like [`Link::peer_status`], but repeats an overdue request on the spare connection. A leader
+    /// needs the statuses most when its entries block the main connection.
+    pub(crate) async fn hedged_status(&self, bound: Duration) -> Option<PeerStatus> {
+        self.ask_status(bound, true).await
+    }
+
+    async fn ask_status(&self, bound: Duration, hedges: bool) -> Option<PeerStatus> {
+        let main = self.current()?;
+        let hedged = async {
+            tokio::time::sleep(main.round_trip() + CONGESTED_AFTER).await;
+            self.activity.lock().congested = Some(Instant::now());
+            let spare = self.spare_of(&main).filter(|_| hedges)?;
+            spare.ask(Kind::Status, &[]).await.ok()
+        };
+        let first = async {
+            tokio::select! {
+                biased;
+                frame = main.ask(Kind::Status, &[]) => frame.ok(),
+                Some(frame) = hedged => Some(frame),
+            }
+        };
+        let frame = tokio::time::timeout(bound, first).await.ok()??;
+        let status = codec::decode_status(&frame.payload).ok()?;
         *self.status.lock() = Some((Instant::now(), status));
         Some(status)
     }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::frame::FirstBytes;
-use super::peer_status::{PeerStatus, Report};
+use super::peer_status::{PeerStatus, Report, Slowness};
 use crate::checksum::Checksummed;
 use crate::log::Wanted;
 use crate::storage::entry::{
@@ -555,12 +555,18 @@ pub(crate) fn encode_single_append(request: &AppendEntriesRequest) -> Vec<u8> {
 }
 
 pub(crate) fn encode_status(status: &PeerStatus) -> Vec<u8> {
-    encode(status)
+    let mut bytes = encode(status);
+    bytes.extend(Some(status.slowness.to_byte()).filter(|byte| *byte != 0));
+    bytes
 }
 
 /// Decodes a status, and ignores the fields that a later version has appended.
 pub(crate) fn decode_status(payload: &[u8]) -> Result<PeerStatus, CodecError> {
-    Ok(decode_prefix("a status", payload)?.0)
+    let (status, used) = decode_prefix("a status", payload)?;
+    Ok(PeerStatus {
+        slowness: Slowness::from_byte(payload.get(used).copied().unwrap_or(0)),
+        ..status
+    })
 }
 
 pub(crate) fn encode_report(report: &Report) -> bincode::Result<Vec<u8>> {

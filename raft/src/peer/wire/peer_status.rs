@@ -33,6 +33,31 @@ pub(crate) struct PeerStatus {
     /// Index of the last entry that the node has fsynced and knows to be committed.
     pub stored: Option<u64>,
     pub levels: Levels,
+    /// Follows the other fields as one byte, unless it is zero. Versions before 1.3.0 ignore it.
+    #[serde(skip)]
+    pub slowness: Slowness,
+}
+
+/// The findings of a node about slow links and disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Slowness {
+    /// Bit 0: the node has recently resigned because of slow links.
+    pub has_given_way: bool,
+    /// Bit 1: the node leads, and its disk or that of a replica is slow.
+    pub has_slow_disks: bool,
+}
+
+impl Slowness {
+    pub(crate) fn to_byte(self) -> u8 {
+        u8::from(self.has_given_way) | u8::from(self.has_slow_disks) << 1
+    }
+
+    pub(crate) fn from_byte(byte: u8) -> Slowness {
+        Slowness {
+            has_given_way: byte & 1 != 0,
+            has_slow_disks: byte & 2 != 0,
+        }
+    }
 }
 
 /// A node's connections to the rest of its group.

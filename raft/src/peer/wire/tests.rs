@@ -54,6 +54,7 @@ fn status() -> PeerStatus {
         incarnation: 9,
         needs_resync: true,
         is_founder: false,
+        slowness: Default::default(),
         voted: Some((4, 1)),
         last: Some(LAST),
         leads: Some(4),
@@ -200,4 +201,18 @@ async fn the_frames_of_level_1_are_frozen() {
 #[test]
 fn the_id_of_a_fencing_caller_is_frozen() {
     assert_eq!(handshake::FENCING_CALLER, 0);
+}
+
+#[test]
+fn the_slowness_of_a_node_follows_the_frozen_fields_of_its_status() {
+    let frozen = codec::encode_status(&status());
+    for byte in 1..4 {
+        let marked = PeerStatus {
+            slowness: crate::peer::Slowness::from_byte(byte),
+            ..status()
+        };
+        let bytes = codec::encode_status(&marked);
+        assert_eq!(bytes, [&frozen[..], &[byte]].concat());
+        assert_eq!(codec::decode_status(&bytes).unwrap(), marked);
+    }
 }

@@ -95,6 +95,8 @@ pub(crate) struct Progress {
     received_ms: AtomicU64,
     /// Id of the newest replication stream. Frames of older streams are skipped.
     pub stream: AtomicU64,
+    /// The number of bytes that the socket has accepted.
+    pub written_bytes: AtomicU64,
 }
 
 impl Progress {
@@ -105,6 +107,7 @@ impl Progress {
             written_ms: AtomicU64::new(0),
             received_ms: AtomicU64::new(0),
             stream: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
         }
     }
 
@@ -293,6 +296,8 @@ async fn write_batch<W: AsyncWrite + Unpin>(
         progress
             .written_ms
             .store(progress.now_ms(), Ordering::Relaxed);
+        let total = &progress.written_bytes;
+        total.fetch_add(written as u64, Ordering::Relaxed);
         if batch.bulk {
             progress.bulk_written();
         }

@@ -45,6 +45,7 @@ fn facts(words: &str) -> Facts {
         since_campaign: since("campaigned", 10),
         since_election: since("voted", 10),
         since_resignation: since("resigned", 2000),
+        since_yield: Duration::MAX,
         since_support: BTreeMap::new(),
     }
 }
@@ -159,6 +160,37 @@ fn a_candidate_yields_only_to_a_lower_id_that_it_has_supported_during_its_pre_vo
         facts.view.node = 2;
         facts.since_support.insert(supported, ms(since_ms));
         assert_eq!(facts.yields(ms(50)), yields, "{supported} {since_ms}");
+    }
+}
+
+#[test]
+fn a_candidate_yields_in_only_one_round() {
+    let mut facts = facts("");
+    facts.view.node = 2;
+    facts.since_support.insert(1, ms(10));
+    for (since_yield_ms, yields) in [(5, true), (51, false)] {
+        facts.since_yield = ms(since_yield_ms);
+        assert_eq!(facts.yields(ms(50)), yields, "{since_yield_ms}");
+    }
+}
+
+#[test]
+fn a_voter_that_has_given_way_pauses_and_then_campaigns_last() {
+    for (resigned_ms, contact_ms, expected) in [
+        (2399, 9000, Err(GaveWay)),
+        (2400, 9000, Ok(OnTimeout)),
+        (60_000, 659, Err(GaveWay)),
+        (60_000, 660, Ok(OnTimeout)),
+        (1_800_000, 0, Ok(OnTimeout)),
+    ] {
+        let mut facts = facts("");
+        (facts.since_resignation, facts.since_contact) = (ms(resigned_ms), ms(contact_ms));
+        assert_eq!(
+            facts.next_campaign(),
+            expected,
+            "{resigned_ms} {contact_ms}"
+        );
+        assert_eq!(facts.may_support(facts.best_peer().unwrap()), Ok(()));
     }
 }
 

@@ -19,6 +19,7 @@ pub(crate) fn intact(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Opt
     Some(PeerStatus {
         incarnation: 7,
         is_founder: false,
+        slowness: Default::default(),
         needs_resync: false,
         voted,
         last,

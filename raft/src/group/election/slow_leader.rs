@@ -1,0 +1,105 @@
+//! The resignation of a leader whose links are too slow for every majority.
+//!
+//! # Steps
+//!
+//! 1. The leader finds that each majority needs a slow link (`leadership::slowness`). It cannot
+//!    distinguish its own bad cable from bad links everywhere, so it *gives way* once.
+//! 2. It checks that a data voter which has not given way reaches a majority without it.
+//! 3. It resigns as a witness does, and pauses. A transfer would need its whole log to cross the
+//!    bad link. If no other voter wins, it campaigns again.
+//! 4. For 30 minutes, its status has a mark. It does not give way again, campaigns later than the
+//!    other voters, and is no automatic successor. With equally bad links, n voters therefore change
+//!    their leader at most n - 1 times. The mark is not replicated, and ends with the process.
+//!
+//! # Safety
+//!
+//! The resignation is a vote for a candidate that does not exist, so it only ends a term. The
+//! write streams repeat their open writes at the next leader.
+
+use std::sync::Arc;
+
+use tokio::time::timeout;
+
+use super::observer::Observer;
+use super::rules::PAUSED_LEASES;
+use crate::group::leadership::connectivity::Connectivity;
+use crate::group::leadership::monitor::Monitor;
+use crate::group::leadership::slowness::{SUPPORTED_RATE, needs_slow_link};
+use crate::group::leadership::transfer::{TransferError, Transfers};
+use crate::sabotage::{self, Sabotage};
+use crate::storage::forced_vote::resign;
+use crate::types::{NodeId, View};
+
+/// Ends the terms in which this data voter leads through slow links.
+pub(crate) struct SlowLeader {
+    pub connectivity: Arc<Connectivity>,
+    pub monitor: Arc<Monitor>,
+    pub transfers: Arc<Transfers>,
+    pub observer: Arc<Observer>,
+}
+
+impl SlowLeader {
+    /// Performs the steps 1 to 3 whenever they apply. Never returns.
+    pub async fn run(self) {
+        let mut speeds = self.monitor.speeds.subscribe();
+        while speeds.changed().await.is_ok() {
+            let view = self.view();
+            let followers: Vec<_> = followers(&view)
+                .map(|voter| speeds.borrow().replicas.get(&voter).copied())
+                .collect();
+            let is_marked = self.observer.has_given_way() && !sabotage::on(Sabotage::GivesWayAgain);
+            if needs_slow_link(&followers) && !is_marked && !sabotage::on(Sabotage::SlowLeaderStays)
+            {
+                self.give_way(&view).await;
+            }
+        }
+    }
+
+    /// Resigns after a requested transfer has failed with `error`, if slow links can explain that
+    /// failure. Returns the next leader, which need not be the requested one.
+    pub async fn replace_transfer(&self, error: TransferError) -> Result<NodeId, TransferError> {
+        use TransferError::{Behind, NotElected, Unavailable};
+        let view = self.view();
+        let congested = followers(&view).filter(|voter| self.connectivity.is_congested(*voter));
+        let is_slow = view.voters.len() - congested.count() <= view.voters.len() / 2
+            && self.monitor.speeds.borrow().output < SUPPORTED_RATE;
+        let applies = matches!(error, Behind(_) | NotElected | Unavailable);
+        if !(applies && is_slow && self.give_way(&view).await) {
+            return Err(error);
+        }
+        let mut views = self.connectivity.view.clone();
+        let elected = views.wait_for(|next| next.leader.is_some_and(|leader| leader != next.node));
+        let pause = PAUSED_LEASES * self.connectivity.config.timers.election_max;
+        let elected = timeout(pause, elected).await;
+        let leader = elected.ok().and_then(|next| next.ok()?.leader);
+        leader.ok_or(NotElected)
+    }
+
+    fn view(&self) -> View {
+        self.connectivity.view.borrow().clone()
+    }
+
+    /// Performs the steps 2 and 3, and returns whether this node has resigned.
+    async fn give_way(&self, view: &View) -> bool {
+        let can_be_replaced = self.transfers.can_be_replaced(view).await;
+        // The statuses take time. This node may have won again after a failed transfer.
+        let view = self.view();
+        if !can_be_replaced || view.leader.is_some_and(|leader| leader != view.node) {
+            return false;
+        }
+        tracing::warn!(
+            "this leader gives way to another voter, because its links are too slow for a \
+             majority. Check its network path (docs/guides/failover.md#slow-nodes)"
+        );
+        self.observer.record_resignation();
+        resign(&self.connectivity.raft, view.term).await;
+        true
+    }
+}
+
+fn followers(view: &View) -> impl Iterator<Item = NodeId> {
+    view.voters
+        .iter()
+        .copied()
+        .filter(|voter| *voter != view.node)
+}

@@ -1,0 +1,190 @@
+//! The definition of a slow replica, as pure functions. `monitor` takes the measurements.
+//!
+//! A replica is *late* in a second in which its oldest missing entry gets older than the round trip
+//! plus [`WAIT_MAX`]. It is *slow* if it is late in each of three seconds, while the leader's whole
+//! output stays below [`SUPPORTED_RATE`]. Neither a flood on supported links nor an idle group is
+//! therefore slow. No timeout could replace this rule, because admission keeps every wait short.
+//!
+//! The in-sync set, the resignation of a leader and the status all use this definition. Slowness
+//! never closes the gate, and never withholds a heartbeat: a trickle is better than nothing.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::sabotage::{self, Sabotage};
+
+/// The lowest rate of a supported link, in bytes per second (40 Mbit/s).
+pub const SUPPORTED_RATE: u64 = 5_000_000;
+/// The time beyond the round trip within which a replica is expected to store an entry.
+pub const WAIT_MAX: Duration = Duration::from_millis(200);
+/// The number of consecutive late seconds that make a replica slow.
+const LATE_SECONDS: usize = 3;
+/// No write waits for an entry of this age. A smaller lag also shrinks by chance.
+const CATCH_UP_WAIT_MIN: Duration = Duration::from_millis(2600);
+
+/// The measurements of one replica during about one second.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Second {
+    /// The highest age of the oldest entry that the replica lacked.
+    pub wait: Duration,
+    /// The same age for the leader's own disk.
+    pub leader_wait: Duration,
+    /// The time during which the replica lacked an entry.
+    pub busy: Duration,
+    /// The latency of the path without queues.
+    pub round_trip: Duration,
+    /// The bytes that the leader has sent to all peers and consumers.
+    pub output: u64,
+    /// The bytes that the leader has sent to this replica, per second.
+    pub rate: u64,
+    /// The bytes of the log that the replica lacked at the end.
+    pub lag: u64,
+    /// Whether a request that needs no disk was late too.
+    pub is_congested: bool,
+}
+
+impl Second {
+    fn is_late(&self) -> bool {
+        // An entry can wait for two fsyncs at a replica whose disk is no slower than the leader's.
+        let disks = match sabotage::on(Sabotage::OwnDiskIgnored) {
+            true => Duration::ZERO,
+            false => 2 * self.leader_wait,
+        };
+        self.wait > self.round_trip + WAIT_MAX + disks
+    }
+}
+
+/// The recent speed of a replica that responds to its leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Speed {
+    /// The highest age of the oldest entry that the replica lacked in the last second.
+    pub wait: Duration,
+    /// The bytes that the leader has sent to the replica in the last second.
+    pub bytes_per_second: u64,
+    /// Whether the replica was late in the last second.
+    pub is_late: bool,
+    /// Whether it was late in each of the last three seconds, for any cause.
+    pub trails: bool,
+    /// Whether it trails although the leader's output is low.
+    pub is_slow: bool,
+    /// Whether it is slow, and the cause is the network and not its disk.
+    pub has_slow_link: bool,
+    /// Whether it is catching up: no write waits for its oldest missing entry, and its lag shrinks.
+    pub gains: bool,
+}
+
+/// The latest seconds of one replica, oldest first.
+#[derive(Default)]
+pub(super) struct Trend(VecDeque<Second>);
+
+impl Trend {
+    /// Adds a second, and returns the speed at its end.
+    pub fn add(&mut self, second: Second) -> Speed {
+        let seconds = &mut self.0;
+        if seconds.len() == LATE_SECONDS {
+            seconds.pop_front();
+        }
+        seconds.push_back(second);
+        let trails = seconds.len() == LATE_SECONDS && seconds.iter().all(Second::is_late);
+        let output: u64 = seconds.iter().map(|second| second.output).sum();
+        // The pauses between large messages must not count, or a supported link would look narrow.
+        let busy: Duration = seconds.iter().map(|second| second.busy).sum();
+        let is_narrow = (output as f64) < SUPPORTED_RATE as f64 * busy.as_secs_f64();
+        let is_slow = trails && (is_narrow || sabotage::on(Sabotage::FloodIsSlow));
+        let mut pairs = seconds.iter().zip(seconds.iter().skip(1));
+        Speed {
+            wait: second.wait,
+            bytes_per_second: second.rate,
+            is_late: second.is_late(),
+            trails,
+            is_slow,
+            has_slow_link: is_slow && seconds.iter().any(|second| second.is_congested),
+            gains: trails
+                && second.wait > CATCH_UP_WAIT_MIN
+                && pairs.all(|(earlier, later)| later.lag < earlier.lag),
+        }
+    }
+}
+
+/// Returns whether each majority needs a slow link. `followers` has an item for every other voter,
+/// which is `None` if that voter does not respond.
+///
+/// Slow disks do not count, because the majority of any other leader would need them too.
+pub(crate) fn needs_slow_link(followers: &[Option<Speed>]) -> bool {
+    let responding = followers.iter().flatten();
+    let slow = responding
+        .clone()
+        .filter(|speed| speed.has_slow_link)
+        .count();
+    let needed = followers.len().div_ceil(2);
+    slow > 0 && responding.count() - slow < needed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a second in which entries wait for 300 ms, with the differences that `words` name.
+    fn second(words: &str) -> Second {
+        let has = |word| words.split('+').any(|other| other == word);
+        let ms = |word, usual, other| Duration::from_millis(if has(word) { other } else { usual });
+        Second {
+            wait: ms("prompt", 300, 200),
+            leader_wait: ms("disks", 0, 60),
+            busy: ms("pauses", 1000, 500),
+            round_trip: ms("distant", 1, 150),
+            output: if has("flood") { 6_000_000 } else { 3_000_000 },
+            is_congested: has("queue"),
+            ..Second::default()
+        }
+    }
+
+    #[test]
+    fn a_replica_is_slow_after_three_late_seconds_with_little_output() {
+        // Columns: the seconds, and whether the replica trails, is slow, and has a slow link.
+        for (seconds, expected) in [
+            ("- -", (false, false, false)),
+            ("- - -", (true, true, false)),
+            ("queue - -", (true, true, true)),
+            ("queue - - -", (true, true, false)),
+            ("- prompt - -", (false, false, false)),
+            ("- - disks", (false, false, false)),
+            ("- - distant", (false, false, false)),
+            ("flood flood flood+queue", (true, false, false)),
+            ("pauses pauses pauses", (true, false, false)),
+        ] {
+            let mut trend = Trend::default();
+            let speeds = seconds.split(' ').map(|words| trend.add(second(words)));
+            let speed = speeds.fold(Speed::default(), |_, later| later);
+            let found = (speed.trails, speed.is_slow, speed.has_slow_link);
+            assert_eq!(found, expected, "{seconds}");
+        }
+    }
+
+    #[test]
+    fn a_majority_needs_a_slow_link_if_too_few_other_followers_respond() {
+        // `f` is a fast follower, `l` has a slow link, `d` a slow disk, and `-` does not respond.
+        for (followers, expected) in [
+            ("", false),
+            ("l", true),
+            ("lf", false),
+            ("ll", true),
+            ("l-", true),
+            ("ld", false),
+            ("--", false),
+            ("llff", false),
+            ("ll-f", true),
+        ] {
+            let speed = |letter| Speed {
+                is_slow: letter != 'f',
+                has_slow_link: letter == 'l',
+                ..Speed::default()
+            };
+            let speeds = followers
+                .chars()
+                .map(|letter| (letter != '-').then(|| speed(letter)));
+            let found = needs_slow_link(&speeds.collect::<Vec<_>>());
+            assert_eq!(found, expected, "{followers}");
+        }
+    }
+}
