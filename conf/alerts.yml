@@ -112,6 +112,14 @@ groups:
         annotations:
           summary: "{{ $labels.replica }} of {{ $labels.node_id }} is not in sync"
           description: "One more failure may stop writes. Start the replica, or run `quorumlog doctor` on its machine."
+      - alert: QuorumlogSlowReplica
+        # A lossy link is not slow in every second.
+        expr: max by (cluster, node_id, replica) (avg_over_time(quorumlog_replica_slow[2m])) > 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replication to {{ $labels.replica }} of {{ $labels.node_id }} is slow"
+          description: "Run `quorumlog status`, and check the network path and the disk that it names."
       - alert: QuorumlogSingleCopy
         expr: (quorumlog_replicas_in_sync and quorumlog_replicas > 1) == 1
         for: 1m

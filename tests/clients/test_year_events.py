@@ -8,7 +8,7 @@ from clients.year_events import Events
 OK = "broker-q/0"
 REFUSED = "MQBrokerException: CODE: 1  DESC: [REFUSED] in-sync replicas not enough"
 FORBIDDEN = "MQBrokerException: CODE: 16  DESC: sending message is forbidden"
-UNKNOWN = "MQBrokerException: CODE: -1006  DESC: [UNKNOWN] in-sync replicas not enough"
+UNKNOWN = "MQBrokerException: CODE: -1006  DESC: [UNKNOWN]"
 TIMEOUT = "RemotingTimeoutException"
 # The kind, the result of each number, the deliveries and the problem. 0 and 8 share a key.
 CASES = [

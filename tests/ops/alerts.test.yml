@@ -79,6 +79,17 @@ tests:
           - {labels: '{alertname="QuorumlogWitnessFull",node_id="c"}', value: 1}
           - {labels: '{alertname="QuorumlogWitnessTooSmall",node_id="d"}', value: 1}
 
+  - name: a replica is reported if it is slow for most of the time
+    interval: 15s
+    input_series:
+      - {series: 'quorumlog_replica_slow{replica="briefly"}', values: 0x10 1 1 0x10}
+      - {series: 'quorumlog_replica_slow{replica="mostly"}', values: 1x10 0 0 1x10}
+    promql_expr_test:
+      - expr: count by (replica) (ALERTS{alertname="QuorumlogSlowReplica",alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{replica="mostly"}', value: 1}
+
   - name: a remote replica is reported if its lag is high or unknown
     interval: 1m
     input_series:

@@ -46,6 +46,8 @@ reasons! {
         "{node} accepts writes, {in_sync} of {members} in sync";
     lacks_slaves() = "sends return SLAVE_NOT_AVAILABLE";
     await_slaves() = "Sends return SEND_OK again when enough replicas are in sync.";
+    slaves_missing(count) = "totalReplicas expects {count} more slave(s)";
+    start_slaves() = "Start the slaves with the same brokerName, or lower totalReplicas.";
     writes_refused(cause) = "writes are refused because {cause}";
     leader_not_reached(node) = "this node cannot connect to {node}, which leads";
     try_other_nodes() = "Other nodes may accept writes.";
@@ -126,6 +128,17 @@ reasons! {
     await_catch_up(nodes) =
         "Stop no other node meanwhile. If the lag does not shrink, run `quorumlog doctor` on \
          {nodes}.";
+    slow_nodes(nodes) = "{nodes} is slow" | "{nodes} are slow";
+    slow_leader(node) = "{node} is slow to reach any replica";
+    slow_link(from, to) = "the link from {from} to {to} is slow";
+    check_slow_nodes() =
+        "Check the network for loss and for at least 40 Mbit/s, and check the disks \
+         (docs/guides/failover.md#slow-nodes).";
+    slow_disk(node) = "{node} has a slow disk";
+    check_slow_disk(node) = "Remove other load from the disk of {node}, or replace that disk.";
+    gave_way() =
+        "this node gave up the leadership within the last 30 minutes, because its links were too \
+         slow (docs/guides/failover.md#slow-nodes)";
     resyncing(nodes) = "{nodes} is resyncing" | "{nodes} are resyncing";
     await_resync(nodes) = "Stop no node until the resync of {nodes} is complete.";
     clock_skew(nodes) =

@@ -95,6 +95,10 @@ pub enum Refusal {
         /// One of the groups that hold the oldest segment.
         group: String,
     },
+    /// This node lacks the state that the request needs, although the group has a working leader.
+    /// Another node can serve the request. This variant is never forwarded.
+    #[error("{0}")]
+    CatchingUp(String),
 }
 
 quorumlog_tagged::tagged!(Refusal {
@@ -108,7 +112,7 @@ quorumlog_tagged::tagged!(Refusal {
     7 => Unavailable(text),
     8 => Unknown(text),
     9 => WitnessFull,
-} except NotHere, Held);
+} except NotHere, Held, CatchingUp);
 
 /// The check that an invalid request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -226,6 +230,7 @@ impl Refusal {
                 | Refusal::NotLeader { .. }
                 | Refusal::Busy(_)
                 | Refusal::Unavailable(_)
+                | Refusal::CatchingUp(_)
         )
     }
 
@@ -236,11 +241,11 @@ impl Refusal {
     }
 
     /// Converts the refusal into the error of a read. A read changes nothing, so every failure
-    /// except an invalid request becomes [`Refusal::Unavailable`].
+    /// except an invalid request and load becomes [`Refusal::Unavailable`].
     #[must_use]
     pub fn for_read(self) -> Refusal {
         match self {
-            Refusal::Invalid { .. } | Refusal::NotHere(_) => self,
+            Refusal::Invalid { .. } | Refusal::NotHere(_) | Refusal::Busy(_) => self,
             other => Refusal::Unavailable(other.to_string()),
         }
     }
@@ -294,5 +299,19 @@ impl From<ProposeError> for Refusal {
             ProposeError::Refused(refusal) => refusal.into(),
             ProposeError::Unknown(why) => Refusal::Unknown(why),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// gRPC reports [`Refusal::Unavailable`] with its code for missing replicas.
+    #[test]
+    fn a_read_that_waits_for_memory_stays_busy() {
+        let busy = Refusal::Busy("memory".into());
+        assert_eq!(busy.clone().for_read(), busy);
+        let missing = Refusal::NoQuorum("why".into()).for_read();
+        assert_eq!(missing, Refusal::Unavailable("why".into()));
     }
 }

@@ -38,9 +38,18 @@ pub(crate) fn run(LeaderCommand::Transfer { node, common }: &LeaderCommand) -> C
         .leader_report()
         .ok_or_else(|| CliError::new(group.health.to_string()))?;
     let id = successor(&group, leader, node.as_deref())?;
-    nodes.change(&Request::new(request::CONTROLLER_ELECT_MASTER).with("brokerId", id))?;
-    let (from, to) = (&leader.name, NodeName(id).to_string());
-    let mut text = if *from == to {
+    let request = Request::new(request::CONTROLLER_ELECT_MASTER).with("brokerId", id);
+    let response = nodes.execute(&request)?;
+    let winner = response
+        .number("masterBrokerId")
+        .ok()
+        .map(|id| id as NodeId);
+    let (from, to) = (&leader.name, NodeName(winner.unwrap_or(id)).to_string());
+    let mut text = if winner.is_some_and(|winner| winner != id) {
+        format!(
+            "the links of {from} were too slow for a transfer, so it resigned. {to} was elected\n"
+        )
+    } else if *from == to {
         format!("{to} already leads\n")
     } else {
         format!("transferred the leadership from {from} to {to}\n")

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlog_broker::client::{ClientError, Request};
+use quorumlog_broker::client::{ClientError, Request, Response};
 use quorumlog_broker::handlers::status::health::{GroupReport, Member};
 use quorumlog_config::node_id;
 use quorumlog_protocol::codes::response;
@@ -37,14 +37,19 @@ impl Nodes {
 
     /// Sends an idempotent request to one node after another, until a node executes or rejects it.
     pub fn change(&self, request: &Request) -> Result<(), CliError> {
+        self.execute(request).map(drop)
+    }
+
+    /// Like [`Nodes::change`], and returns the response.
+    pub fn execute(&self, request: &Request) -> Result<Response, CliError> {
         let mut unknown = None;
         let mut refused = None;
         let mut unreachable = None;
         let mut denied = None;
         for address in &self.0 {
-            let Err(error) = call_first(address, TIMEOUT, async |node| node.call(request).await)
-            else {
-                return Ok(());
+            let error = match call_first(address, TIMEOUT, async |node| node.call(request).await) {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
             };
             let text = format!("{error}. Check `quorumlog status`");
             match error.code() {

@@ -35,6 +35,8 @@ pub struct AckPolicy {
     pub unreachable_after: Duration,
     /// The time that a committed message waits for the additional replicas (`slaveTimeout`).
     pub wait: Duration,
+    /// In master/slave mode: the intended number of brokers (`totalReplicas`), or 0 if it is unset.
+    pub total: usize,
 }
 
 impl AckPolicy {
@@ -57,6 +59,7 @@ impl Default for AckPolicy {
             behind_max: 256 << 20,
             unreachable_after: Duration::from_secs(15),
             wait: Duration::from_secs(3),
+            total: 0,
         }
     }
 }
@@ -167,6 +170,7 @@ pub(super) fn read_master_slave(
     }
     let total = source.optional_number("totalReplicas")?;
     let mut policy = policy(source, total.unwrap_or(usize::MAX), 1, warnings)?;
+    policy.total = total.unwrap_or(0);
     if role == Some("SYNC_MASTER") && !policy.is_enabled {
         if total.is_some() || source.value("inSyncReplicas").is_some() {
             let text = "waits for no slave, because inSyncReplicas is 1: set inSyncReplicas=2, or \

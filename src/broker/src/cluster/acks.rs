@@ -15,6 +15,11 @@
 //! "stored, but on fewer replicas than requested". The in-sync set is the leader's local estimate.
 //! It determines how many copies are required, but a copy counts only when its replica has
 //! confirmed it.
+//!
+//! A replica that the policy can do without must not set the pace of the producers. If writes wait
+//! for a slow replica, it therefore leaves the in-sync set: see [`Downgrades`].
+
+mod downgrades;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,6 +33,7 @@ use quorumlog_config::{AckPolicy, Copies};
 use quorumlog_raft::{EntryId, Group, InSync, NodeId, Role, is_remote};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::downgrades::Downgrades;
 use super::names::NodeNames;
 
 /// The time for which the in-sync set is cached.
@@ -78,6 +84,9 @@ pub(crate) struct Acks {
 struct InSyncCache {
     at: Instant,
     in_sync: BTreeSet<NodeId>,
+    /// The replicas that have left `in_sync` because they are slow.
+    slow: BTreeSet<NodeId>,
+    downgrades: Downgrades,
     /// The time at which the in-sync set became too small, if it still is.
     too_few_since: Option<Instant>,
     /// Descriptions of the latest changes of the in-sync set, oldest first.
@@ -89,6 +98,8 @@ impl Acks {
         let cache = InSyncCache {
             at: Instant::now() - CACHE_TTL,
             in_sync: BTreeSet::new(),
+            slow: BTreeSet::new(),
+            downgrades: Downgrades::default(),
             too_few_since: None,
             changes: VecDeque::new(),
         };
@@ -121,15 +132,27 @@ impl Acks {
         self.with_cache(|cache| cache.in_sync.clone())
     }
 
+    /// Returns the replicas that have left the in-sync set because they are slow, or recently were.
+    pub fn slow(&self) -> BTreeSet<NodeId> {
+        self.with_cache(|cache| cache.slow.clone())
+    }
+
     fn with_cache<T>(&self, then: impl FnOnce(&InSyncCache) -> T) -> T {
         let mut cache = self.cache.lock();
         let now = Instant::now();
         if now >= cache.at + CACHE_TTL {
             cache.at = now;
-            cache.in_sync = self.group.in_sync(&InSync {
-                behind_max: self.policy.behind_max,
-                unreachable_after: self.policy.unreachable_after,
+            let (policy, majority) = (&self.policy, self.majority());
+            let mut in_sync = self.group.in_sync(&InSync {
+                behind_max: policy.behind_max,
+                unreachable_after: policy.unreachable_after,
             });
+            if policy.is_enabled {
+                let (speeds, downgrades) = (self.group.speeds().replicas, &mut cache.downgrades);
+                cache.slow = downgrades.update(policy, majority, &in_sync, &speeds, now);
+                in_sync.retain(|node| !cache.slow.contains(node));
+            }
+            cache.in_sync = in_sync;
             // The leader is always in its own in-sync set, so an empty set means another role.
             let leads = !cache.in_sync.is_empty();
             let too_few = leads && self.required(cache.in_sync.len()) == RequiredAcks::Refuse;
@@ -161,7 +184,7 @@ impl Acks {
 
     /// Returns whether this node is the leader, and stores sends but returns `SLAVE_NOT_AVAILABLE`.
     pub fn lacks_slaves(&self) -> bool {
-        let in_sync = self.in_sync().len();
+        let in_sync = self.with_cache(|cache| cache.in_sync.len() + cache.slow.len());
         self.policy.is_enabled
             && in_sync >= self.majority()
             && matches!(self.required(in_sync), RequiredAcks::Copies(copies) if copies > in_sync)
@@ -176,7 +199,8 @@ impl Acks {
         self.policy.wait
     }
 
-    /// Waits until the required replicas have a committed entry, or until `deadline`.
+    /// Waits until the required replicas have a committed entry, or until `deadline`. Does not wait
+    /// for a slow replica.
     pub async fn confirm(&self, entry: EntryId, deadline: Instant) -> AckStatus {
         assert!(self.policy.is_enabled, "only a policy delays {entry:?}");
         let mut copies = self.group.copies(entry);
@@ -193,6 +217,9 @@ impl Acks {
                 }
                 RequiredAcks::Copies(copies) if in_sync.len() >= copies => {}
                 RequiredAcks::AllInSync if !in_sync.is_empty() => {}
+                RequiredAcks::Copies(copies) if in_sync.len() + self.slow().len() >= copies => {
+                    return AckStatus::SlaveTimeout;
+                }
                 RequiredAcks::AllInSync | RequiredAcks::Copies(_) | RequiredAcks::Refuse => {
                     return AckStatus::NoSlave;
                 }
@@ -224,7 +251,7 @@ impl Acks {
             sleep(POLL_INTERVAL).await;
             let now = self.in_sync();
             if now != last && !now.is_empty() {
-                self.report_change(&now);
+                self.report_change(&now, now.len() < last.len());
             }
             last = now;
         }
@@ -235,14 +262,17 @@ impl Acks {
         self.with_cache(|cache| cache.changes.iter().cloned().collect())
     }
 
-    fn report_change(&self, now: &BTreeSet<NodeId>) {
+    fn report_change(&self, now: &BTreeSet<NodeId>, has_shrunk: bool) {
         let majority = self.majority();
         let writes = match self.required(now.len()) {
             _ if now.len() < majority => "refused".to_string(),
             RequiredAcks::Refuse => "refused".to_string(),
             RequiredAcks::AllInSync => format!("acknowledged by {} replica(s)", now.len()),
-            RequiredAcks::Copies(copies) if copies.max(majority) > now.len() => {
+            RequiredAcks::Copies(copies) if copies > now.len() + self.slow().len() => {
                 "stored, with status SLAVE_NOT_AVAILABLE".to_string()
+            }
+            RequiredAcks::Copies(copies) if copies > now.len() => {
+                "stored, with status FLUSH_SLAVE_TIMEOUT".to_string()
             }
             RequiredAcks::Copies(copies) => {
                 format!("acknowledged by {} replica(s)", copies.max(majority))
@@ -258,10 +288,12 @@ impl Acks {
         let present = self.list(now);
         let gone = Vec::from_iter(gone.map(describe)).join(", ");
         let gone = if gone.is_empty() { "none" } else { &gone };
-        tracing::info!(
-            in_sync = %present, out_of_sync = %gone, %writes,
-            "the set of replicas in sync has changed"
-        );
+        const CHANGED: &str = "the set of replicas in sync has changed";
+        if has_shrunk {
+            tracing::warn!(in_sync = %present, out_of_sync = %gone, %writes, "{CHANGED}");
+        } else {
+            tracing::info!(in_sync = %present, out_of_sync = %gone, %writes, "{CHANGED}");
+        }
         let at =
             DateTime::from_timestamp_millis(self.group.env().clock.wall_ms()).unwrap_or_default();
         let mut cache = self.cache.lock();
@@ -278,6 +310,7 @@ impl Acks {
         match self.group.lag(node) {
             _ if self.group.disconnected_peers().contains(&node) => "not connected".to_string(),
             _ if self.group.is_rejecting(node) => "rejects entries".to_string(),
+            _ if self.slow().contains(&node) => "slow".to_string(),
             lag if lag >= self.policy.behind_max => format!("{lag} bytes behind"),
             _ => "not responding".to_string(),
         }

@@ -59,12 +59,27 @@ pub(super) fn diagnose(group: &Group, refusal: Refusal, arrived: Instant) -> Ref
     with_cause(refusal, &Evidence::collect(group, arrived))
 }
 
+/// Names the cause of a `refusal` for state that this node lacks. No replica is missing while a
+/// leader works.
+pub(super) fn of_missing_state(group: &Group, refusal: Refusal) -> Refusal {
+    match refusal {
+        Refusal::NoQuorum(why) | Refusal::Unavailable(why)
+            if group.connectivity().active_leader().is_some() =>
+        {
+            Refusal::CatchingUp(why)
+        }
+        refusal => refusal,
+    }
+}
+
 /// Adds the cause to a refusal for load, or to an unknown result. Other refusals already name their
 /// cause. An unknown result stays unknown.
 fn with_cause(refusal: Refusal, evidence: &Evidence) -> Refusal {
     match (refusal, evidence.shortage()) {
         (Refusal::Busy(what), Some(cause)) => Refusal::NoQuorum(format!("{cause}, and {what}")),
-        (Refusal::Unknown(what), Some(cause)) => Refusal::Unknown(format!("{cause}, and {what}")),
+        (Refusal::Unknown(what), Some(cause)) => {
+            Refusal::Unknown(format!("in-sync replicas not enough: {cause}, and {what}"))
+        }
         (Refusal::Unknown(what), None) => Refusal::Unknown(format!(
             "{what}; a majority responds, but the leader, the disks or the links are too slow"
         )),
@@ -118,6 +133,8 @@ mod tests {
             let unknown = with_cause(Refusal::Unknown("late".into()), &evidence);
             let expected = cause.unwrap_or("a majority responds");
             assert!(!unknown.is_definite() && unknown.to_string().contains(expected));
+            let has_words = unknown.to_string().contains("in-sync replicas not enough");
+            assert_eq!(has_words, cause.is_some(), "{unknown}");
             let full = Refusal::ReplicasFull;
             assert_eq!(with_cause(full.clone(), &evidence), full);
         }

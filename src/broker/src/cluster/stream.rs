@@ -41,9 +41,6 @@ use super::request::{RESPONSE_MARGIN, Request};
 const SMALL_OUTCOME_BYTES: usize = 512;
 /// The size in bytes with which a smaller request counts.
 const REQUEST_BYTES_MIN: usize = 256;
-/// A write without room is refused this long before its deadline, so that it cannot expire in
-/// flight.
-const TRANSIT_TIME: Duration = Duration::from_millis(800);
 
 /// Identifies a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -310,10 +307,11 @@ impl State {
             let left = write.deadline().duration_since(now + RESPONSE_MARGIN);
             let fits_window = demand.fits_window(self.window_max);
             let has_room = fits_window && self.path.has_room_for(&demand, now);
-            if !has_room && left > TRANSIT_TIME {
+            if !has_room && left > self.path.transit_time(now) {
                 return LaneDecision::Waits(write);
             }
             if !has_room || self.path.is_too_slow_for(&demand, left, now) {
+                self.path.record_refusal(now);
                 ended.push((write, Err(lack_of_room(fits_window))));
                 return LaneDecision::Left(Usage::default());
             }
@@ -332,11 +330,7 @@ impl State {
                 write: Some(write),
                 holds: demand.needs,
                 numbered: now,
-                bytes_ahead: if demand.is_light() {
-                    0
-                } else {
-                    total.bytes_of(demand.is_send) + demand.needs.bytes
-                },
+                bytes_ahead: self.path.bytes_ahead(&demand, now),
             });
             LaneDecision::Left(demand.needs)
         })
@@ -389,6 +383,16 @@ impl Stream {
         state.path.is_local && state.cursor.is_some() && !state.has_stuck_writes
     }
 
+    /// Returns whether writes have recently failed because the way into the log is narrow.
+    pub fn sheds(&self) -> bool {
+        self.state.lock().path.sheds(Instant::now())
+    }
+
+    /// Sets whether the commits wait for slow disks, which need more bytes in flight.
+    pub fn set_slow_disks(&self, has_slow_disks: bool) {
+        self.state.lock().path.has_slow_disks = has_slow_disks;
+    }
+
     /// Returns the total time for which threads have waited for the stream's lock.
     pub fn lock_waits(&self) -> Duration {
         self.state.waited()
@@ -426,9 +430,10 @@ impl Stream {
         state.pass
     }
 
-    /// Starts the latest pass at the oldest open write.
-    pub fn begin_pass(&self, is_local: bool) {
+    /// Starts the latest pass at the oldest open write, at the leader of `term`.
+    pub fn begin_pass(&self, term: u64, is_local: bool) {
         let mut state = self.state.lock();
+        state.path.follow(term, Instant::now());
         (state.cursor, state.path.is_local) = (Some(state.lowest), is_local);
         state
             .window
@@ -490,8 +495,10 @@ impl Stream {
         // The copy must be sent again before its successors, which takes a new pass. A result from
         // an earlier pass would end the pass that is already repeating the copy.
         let ends_pass = needs_copy && pass == state.pass && !write.is_expiring(now);
-        if !ends_pass {
-            state.path.measure(slot.bytes_ahead, slot.numbered, now);
+        match &result {
+            CopyResult::Applied(Ok(_)) => state.path.measure(slot.bytes_ahead, slot.numbered, now),
+            _ if write.is_expiring(now) => state.path.record_expiry(slot.numbered, now),
+            _ => {}
         }
         let ended = write.record(result, now, state.flowed);
         let ended = ended.and_then(|outcome| Some((slot.end(&mut state.lanes)?, outcome)));

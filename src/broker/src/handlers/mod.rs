@@ -114,6 +114,9 @@ pub(crate) fn start(
     let downtime = availability::run(cluster.clone(), config.dir.clone());
     tasks.spawn_finite("measure downtime", downtime);
     let context = Arc::new(Context::new(config, cluster.clone(), long_polls));
+    let traffic = context.traffic.clone();
+    let served_bytes = move || traffic.served_total().bytes;
+    cluster.group.count_served_bytes(Box::new(served_bytes));
     let router = Router::start(
         Arc::new(Node::new(context)),
         cluster,

@@ -165,6 +165,9 @@ struct ReplicaFields<'a> {
     lag_bytes: Option<u64>,
     lag_seconds: Option<f64>,
     catch_up_seconds: Option<u64>,
+    wait_ms: Option<u64>,
+    bytes_per_second: Option<u64>,
+    is_slow: bool,
 }
 
 impl ReplicaFields<'_> {
@@ -177,6 +180,9 @@ impl ReplicaFields<'_> {
             lag_bytes: replica.lag_bytes,
             lag_seconds: replica.lag_seconds,
             catch_up_seconds: replica.catch_up_seconds,
+            wait_ms: replica.wait_ms,
+            bytes_per_second: replica.bytes_per_second,
+            is_slow: replica.is_slow,
         }
     }
 }

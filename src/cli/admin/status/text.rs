@@ -70,6 +70,8 @@ pub(super) fn render(nodes: &[NodeStatus], members: &[Member], verbose: bool) ->
 /// Formats the findings of the leader that need attention, but do not affect the group's health.
 fn notices(leader: &NodeReport) -> String {
     let mut text: String = leader.replicas.iter().filter_map(catch_up_line).collect();
+    let slow = leader.replicas.iter().filter(|replica| replica.is_slow);
+    text.extend(slow.filter_map(speed_line));
     if !leader.preferred_leaders.is_empty() {
         text += &format!(
             "preferred leader: {}\n",
@@ -111,6 +113,16 @@ fn details(nodes: &[NodeStatus], master_slave: bool) -> String {
         text.push_str(&statistics_lines(best, nodes));
     }
     text
+}
+
+/// Describes the speed of a replica that responds.
+fn speed_line(replica: &Replica) -> Option<String> {
+    let wait_ms = replica.wait_ms?;
+    let rate = table::thousands(replica.bytes_per_second? >> 10);
+    let label = &replica.label;
+    Some(format!(
+        "replication to {label}: {rate} KiB/s, and entries wait for up to {wait_ms} ms\n"
+    ))
 }
 
 /// Describes the remaining work of a replica that is far behind.

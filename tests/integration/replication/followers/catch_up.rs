@@ -386,6 +386,17 @@ async fn a_node_that_cannot_verify_a_login_lets_the_offset_query_of_java_4_time_
     }
 }
 
+#[apply(simulated)]
+async fn a_login_at_a_node_that_catches_up_reports_no_missing_replicas() {
+    let held = Held::start(Absence::Wiped, true).await;
+    let late = connect(&identity("late"), held.cluster.address(held.follower)).await;
+    let found = format!("{:?}", send_once(&late, &keyed("late")).await);
+    assert!(
+        found.contains("code: 1, remark: \"[REFUSED] node not ready"),
+        "{found}"
+    );
+}
+
 /// A refilling node votes only if all nodes have responded since its start, so no leader follows.
 #[apply(simulated)]
 async fn a_refill_without_a_leader_revives_no_deleted_user() {

@@ -84,7 +84,7 @@ fn states_outcome(send: &Op<'_>, key: &str, findings: &mut Findings) {
     let says = ["[REFUSED] ", "[UNKNOWN] "]
         .iter()
         .filter_map(|prefix| text.strip_prefix(prefix))
-        .any(|rest| rest.starts_with(WORDS));
+        .any(|rest| rest.starts_with(WORDS) || rest.starts_with("node not ready"));
     if reply == code::SYSTEM_ERROR && !says {
         findings.add(Invariant::Refusal, || {
             format!(

@@ -1,6 +1,7 @@
 //! Assembles the [`Cluster`] of a node, and starts its background tasks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorumlog_api::limits::Limits;
@@ -9,7 +10,7 @@ use quorumlog_raft::Group;
 use quorumlog_raft::tasks::Tasks;
 use quorumlog_store::Store;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::freshness::{announce_readiness, watch_freshness};
 use super::leadership::LOST_AFTER;
@@ -84,9 +85,20 @@ impl Cluster {
         };
         tasks.spawn("freshness", watch_freshness(cluster.clone()));
         tasks.spawn("announce readiness", announce_readiness(cluster.clone()));
+        tasks.spawn("slow disks", follow_slow_disks(cluster.clone()));
         let stats = cluster.stats.clone();
         let view = cluster.group.view();
         tasks.spawn_finite("leader changes", stats::count_leader_changes(stats, view));
         cluster
+    }
+}
+
+/// Passes the leader's finding to the write stream. Never returns.
+async fn follow_slow_disks(cluster: Cluster) {
+    loop {
+        sleep(Duration::from_millis(500)).await;
+        cluster
+            .stream
+            .set_slow_disks(cluster.group.has_slow_disks());
     }
 }

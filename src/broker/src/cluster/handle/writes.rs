@@ -13,10 +13,10 @@ use quorumlog_store::format::codec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::Cluster;
 use crate::cluster::backlog::Extent;
 use crate::cluster::request::{Request, SMALL_WRITE_BYTES};
 use crate::cluster::stream::OpenWrite;
+use crate::cluster::{Cluster, diagnosis};
 
 impl Cluster {
     /// Returns whether this node is the leader and may propose a write of this kind now.
@@ -36,6 +36,18 @@ impl Cluster {
         }
         self.gate(WriteKind::Messages)?;
         self.acks.check().map_err(|(refusal, _)| refusal)
+    }
+
+    /// See [`diagnosis::of_missing_state`].
+    pub(crate) fn explain_missing_state(&self, refusal: Refusal) -> Refusal {
+        diagnosis::of_missing_state(&self.group, refusal)
+    }
+
+    /// Returns whether this follower refuses writes because its link to the leader is congested.
+    pub(crate) fn forwards_slowly(&self) -> bool {
+        let leader = self.group.view().borrow().leader;
+        let connectivity = self.group.connectivity();
+        leader.is_some_and(|leader| connectivity.is_congested(leader)) && self.stream.sheds()
     }
 
     #[cfg(test)]

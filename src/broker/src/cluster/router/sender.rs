@@ -144,7 +144,7 @@ impl<N: Send + Sync> Sender<N> {
         let mut copies = Vec::new();
         let mut tick = pin!(sleep(Duration::ZERO));
         let mut busy = Duration::ZERO;
-        stream.begin_pass(is_local);
+        stream.begin_pass(cluster.group.view().borrow().term, is_local);
         loop {
             let woken = Instant::now();
             if !stream.take(woken, cluster.clock.now(), &mut copies) {
@@ -226,9 +226,15 @@ impl<N: Send + Sync> Router<N> {
 
     /// Ends the writes that must not wait any longer for the end of `stall`.
     fn expire_writes(&self, mut stall: Stall) {
-        // A leader's gate decides how long writes wait for its lease.
-        let leads = self.cluster.group.view().borrow().leader == Some(self.cluster.node());
-        stall.is_lasting |= !leads && self.cluster.has_lost_majority();
+        let group = &self.cluster.group;
+        // A leader's gate decides how long writes wait for its lease. A leader that lost its
+        // majority right after the election never gets that far.
+        let leads = {
+            let view = group.view();
+            let view = view.borrow();
+            view.ready && view.leader == Some(view.node)
+        };
+        stall.is_lasting |= !leads && self.cluster.has_lost_majority() && !group.has_just_resumed();
         self.cluster.stream.expire(Instant::now(), Some(&stall));
     }
 }

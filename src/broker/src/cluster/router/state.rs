@@ -89,6 +89,11 @@ impl<N: Send + Sync> Router<N> {
         endpoint.expect("an admitted request has an endpoint")
     }
 
+    /// Names the cause of a failed login.
+    pub(crate) fn explain_login(&self, refusal: Refusal) -> Refusal {
+        self.cluster.explain_missing_state(refusal)
+    }
+
     pub(super) fn no_leader(&self) -> Refusal {
         if self.cluster.group.is_blocked_by_witness() {
             return Refusal::NoQuorum(Refusal::WitnessFull.to_string());

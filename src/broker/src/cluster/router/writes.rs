@@ -113,7 +113,12 @@ impl<N: Send + Sync> Router<N> {
     }
 
     fn admission(&self, gate: Result<(), LogRefusal>, is_local: bool) -> Admission {
-        admit_write(gate, is_local, self.cluster.write_hold, || self.no_leader())
+        // After a pause of this process, another leader may work. The writes wait for its news.
+        let hold = match gate.is_err() && self.cluster.group.has_just_resumed() {
+            true => Duration::MAX,
+            false => self.cluster.write_hold,
+        };
+        admit_write(gate, is_local, hold, || self.no_leader())
     }
 
     /// Runs the handler of the next copy of `pass`, and proposes its write.

@@ -52,7 +52,9 @@ impl SendResult {
                 | Refusal::WitnessFull
                 | Refusal::Held { .. },
             ) => SendResult::DiskFull,
-            Err(Refusal::Busy(_) | Refusal::Unavailable(_)) => SendResult::Busy,
+            Err(Refusal::Busy(_) | Refusal::Unavailable(_) | Refusal::CatchingUp(_)) => {
+                SendResult::Busy
+            }
             Err(Refusal::Invalid { .. } | Refusal::NotHere(_) | Refusal::TooLarge { .. }) => {
                 SendResult::Invalid
             }

@@ -2,6 +2,15 @@
 //!
 //! A numbered write delays all later writes, so a write gets its number only when it can proceed.
 //! Until then it waits in the *lane* of its connection. The lanes take turns.
+//!
+//! The bytes in flight follow the measured rate, as in TCP Vegas. A write that expires in flight
+//! shows an *overload*, like a retransmission timeout of TCP:
+//!
+//! 1. The bytes in flight fall to a minimum. The expired bytes still occupy the links, so the next
+//!    write is slow until they have left.
+//! 2. The bytes in flight at most double with each result. They also bound the small senders, which
+//!    can be a flood together.
+//! 3. The overload ends when no write has failed for 15 s.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,6 +20,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use quorumlog_api::REPLY_WITHIN;
 use quorumlog_raft::CALLS_PER_LINK;
+use quorumlog_raft::group::{SUPPORTED_RATE, WAIT_MAX};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
@@ -42,6 +52,20 @@ const QUEUE_TIME: Duration = Duration::from_millis(300);
 /// limit. Its writes would otherwise expire in the log, and so would all writes behind them.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(600);
 const NARROW_IN_FLIGHT_MIN: usize = 128 << 10;
+/// A write without room is refused some time before its deadline, so that it cannot expire in
+/// flight. The time is a multiple of the measured latency, within these bounds.
+pub(super) const TRANSIT_TIME: Duration = Duration::from_millis(800);
+const TRANSIT_TIME_MAX: Duration = Duration::from_millis(2200);
+const TRANSIT_FACTOR: f64 = 2.0;
+/// Replaces [`QUEUE_TIME_MAX`] during an overload. A lossy link needs a longer queue to stay busy.
+const OVERLOAD_QUEUE_TIME: Duration = Duration::from_millis(1000);
+/// Replaces both times while disks are slow. Their latency would pass for a queue, and fewer bytes
+/// would only make each fsync carry less.
+const SLOW_DISK_QUEUE_TIME: Duration = Duration::from_millis(2000);
+/// An overload ends when no write has expired or lacked room for this long.
+const OVERLOAD_TIME: Duration = Duration::from_secs(15);
+// A replica could otherwise set the pace without ever being late.
+const _: () = assert!(WAIT_MAX.as_millis() < QUEUE_TIME.as_millis());
 /// The number of open calls from which a connection waits that already has writes in flight. Sends
 /// can wait for replicas, so they count separately from commands, as their bytes do.
 const SHARED_CALLS_MAX: usize = CALLS_PER_LINK / 4;
@@ -130,47 +154,153 @@ pub(super) struct Path {
     pub is_local: bool,
     /// The numbers of open calls that carry commands, and that carry sends.
     pub calls: [usize; 2],
-    /// The number of bytes from which the rate was measured.
-    sample_bytes: usize,
-    /// The last measured rate in bytes per second, and the end of its validity.
-    rate: Option<(f64, Instant)>,
+    /// The term of the current leader, and the time of the first pass in that term.
+    leader: Option<(u64, Instant)>,
+    sample: Option<Sample>,
+    /// Whether the leader reports that its commits wait for slow disks.
+    pub has_slow_disks: bool,
+    /// The last time at which a write expired in flight, until the end of that overload.
+    expired: Option<Instant>,
+    /// The last time at which a write expired, or was refused for lack of room.
+    shed: Option<Instant>,
     /// The time at which a send got its number, unless a send has ended since.
     pub last_send: Option<Instant>,
 }
 
+/// One measurement of the path.
+#[derive(Clone, Copy)]
+struct Sample {
+    /// The number of bytes that were delivered, and their time.
+    bytes: usize,
+    latency: Duration,
+    /// The end of the validity.
+    until: Instant,
+}
+
+impl Sample {
+    fn bytes_within(self, time: Duration) -> usize {
+        (self.bytes as f64 * time.div_duration_f64(self.latency)) as usize
+    }
+}
+
 impl Path {
-    /// Records that `bytes` bytes were in flight at `sent`, and that the last of them has its
-    /// result `now`.
-    pub fn measure(&mut self, bytes: usize, sent: Instant, now: Instant) {
-        // The time of a few bytes shows only the latency.
-        if bytes >= self.budget(now).min(IN_FLIGHT_MIN) / 2 {
-            self.sample_bytes = bytes;
-            self.rate = Some((
-                bytes as f64 / (now - sent).as_secs_f64(),
-                now + REPLY_WITHIN,
-            ));
+    /// Records that a pass begins at the leader of `term`.
+    pub fn follow(&mut self, term: u64, now: Instant) {
+        if self.leader.is_some_and(|(known, _)| known == term) {
+            return;
+        }
+        self.leader = Some((term, now));
+        // The writes that have waited for the election must not be refused for the old path.
+        if let Some(sample) = &mut self.sample {
+            sample.until = sample.until.min(now);
         }
     }
 
-    /// Returns the number of bytes that can pass within `time`, if the rate is known.
-    fn bytes_within(&self, time: Duration, now: Instant) -> Option<usize> {
-        let (rate, _) = self.rate.filter(|(_, until)| now < *until)?;
-        Some((rate * time.as_secs_f64()) as usize)
+    /// Records that the write of `demand` is sent, and returns the bytes that its time will measure.
+    pub fn bytes_ahead(&self, demand: &Demand, now: Instant) -> usize {
+        match demand.is_light() && !self.is_overloaded(now) {
+            true => 0,
+            false => demand.total.bytes_of(demand.is_send) + demand.needs.bytes,
+        }
+    }
+
+    /// Records that `bytes` bytes were in flight at `sent`, and that the last of them has its
+    /// result `now`.
+    pub fn measure(&mut self, bytes: usize, sent: Instant, now: Instant) {
+        // The time of a few bytes shows only the latency. Bytes from before an expiry include those
+        // that were not delivered.
+        if bytes >= self.budget(now).min(IN_FLIGHT_MIN) / 2 && Some(sent) >= self.expired {
+            self.sample = Some(Sample {
+                latency: now - sent,
+                bytes,
+                until: now + REPLY_WITHIN,
+            });
+        }
+    }
+
+    /// Records that a write, which got its number at `sent`, has missed its deadline.
+    pub fn record_expiry(&mut self, sent: Instant, now: Instant) {
+        // An election or a client's short deadline says nothing about the capacity.
+        let has_same_leader = self.leader.is_some_and(|(_, since)| since <= sent);
+        if !has_same_leader
+            || now - sent < TRANSIT_TIME / 2
+            || sabotage::on(Sabotage::ExpiryIgnored)
+        {
+            return;
+        }
+        (self.expired, self.shed) = (Some(now), Some(now));
+        self.sample = Some(Sample {
+            latency: now - sent,
+            bytes: 0,
+            until: now + REPLY_WITHIN,
+        });
+    }
+
+    /// Records that a write is refused for lack of room.
+    pub fn record_refusal(&mut self, now: Instant) {
+        self.expired = self.expired.filter(|_| self.is_overloaded(now));
+        self.shed = Some(now);
+    }
+
+    fn has_shed(&self, within: Duration, now: Instant) -> bool {
+        self.shed.is_some_and(|shed| now < shed + within)
+    }
+
+    fn is_overloaded(&self, now: Instant) -> bool {
+        self.expired.is_some() && self.has_shed(OVERLOAD_TIME, now)
+    }
+
+    fn valid_sample(&self, now: Instant) -> Option<Sample> {
+        self.sample.filter(|sample| now < sample.until)
+    }
+
+    /// Returns whether writes have just failed, at a rate below that of a supported link.
+    pub fn sheds(&self, now: Instant) -> bool {
+        let rate = |sample: Sample| sample.bytes_within(Duration::from_secs(1)) as u64;
+        let is_narrow = self
+            .valid_sample(now)
+            .is_some_and(|sample| rate(sample) < SUPPORTED_RATE);
+        is_narrow && self.has_shed(REPLY_WITHIN, now)
+    }
+
+    /// Returns the time before its deadline at which a write without room is refused.
+    pub fn transit_time(&self, now: Instant) -> Duration {
+        let latency = self.valid_sample(now).map(|sample| sample.latency);
+        let time = latency.unwrap_or_default().mul_f64(TRANSIT_FACTOR);
+        time.clamp(TRANSIT_TIME, TRANSIT_TIME_MAX)
     }
 
     /// Returns the bytes in flight from which further writes wait.
     fn budget(&self, now: Instant) -> usize {
-        let within = |time| self.bytes_within(time, now);
-        match within(QUEUE_TIME).zip(within(QUEUE_TIME_MAX)) {
-            _ if self.is_local && sabotage::on(Sabotage::LocalRateUnknown) => IN_FLIGHT_MAX,
-            Some((usual, _)) if sabotage::on(Sabotage::NarrowPathOverfilled) => {
-                usual.clamp(IN_FLIGHT_MIN, IN_FLIGHT_MAX)
+        if self.is_local && sabotage::on(Sabotage::LocalRateUnknown) {
+            return IN_FLIGHT_MAX;
+        }
+        let Some(sample) = self.sample else {
+            return IN_FLIGHT_INITIAL;
+        };
+        let usual = sample.bytes_within(QUEUE_TIME);
+        let (time, least, most) = match self.is_overloaded(now) {
+            _ if sabotage::on(Sabotage::NarrowPathOverfilled) => {
+                (QUEUE_TIME, IN_FLIGHT_MIN, IN_FLIGHT_MAX)
             }
-            Some((usual, most)) => usual.clamp(
-                most.clamp(NARROW_IN_FLIGHT_MIN, IN_FLIGHT_MIN),
-                IN_FLIGHT_MAX,
+            false => (QUEUE_TIME_MAX, NARROW_IN_FLIGHT_MIN, IN_FLIGHT_MAX),
+            true => (
+                OVERLOAD_QUEUE_TIME,
+                LIGHT_BYTES,
+                (2 * sample.bytes).clamp(LIGHT_BYTES, IN_FLIGHT_MAX),
             ),
-            None => IN_FLIGHT_INITIAL,
+        };
+        let time = if self.has_slow_disks {
+            SLOW_DISK_QUEUE_TIME
+        } else {
+            time
+        };
+        let floor = sample.bytes_within(time).clamp(least, IN_FLIGHT_MIN);
+        let budget = usual.max(floor).min(most);
+        // Without samples, the budget doubles every second. A jump would repeat the overload.
+        match now.checked_duration_since(sample.until) {
+            Some(stale) => IN_FLIGHT_INITIAL.min(budget << (stale.as_secs() + 1).min(7)),
+            None => budget,
         }
     }
 
@@ -178,7 +308,10 @@ impl Path {
         let budget = self.budget(now);
         let calls = self.calls[usize::from(demand.is_send)];
         let own = demand.own;
-        let has_bytes = demand.is_light() || demand.total.bytes_of(demand.is_send) < budget;
+        let total = demand.total.bytes_of(demand.is_send);
+        // The additional quarter lets a small sender pass beside a greedy one.
+        let passes = !self.is_overloaded(now) || total < budget + budget / 4 + LIGHT_BYTES;
+        let has_bytes = total < budget || (demand.is_light() && passes);
         let has_call = calls < SHARED_CALLS_MAX || own.bytes_of(demand.is_send) == 0;
         let waits = if demand.is_send {
             let lingers = self
@@ -197,11 +330,11 @@ impl Path {
     /// Returns whether a large write would need more than the time that is `left` to reach the log.
     pub fn is_too_slow_for(&self, demand: &Demand, left: Duration, now: Instant) -> bool {
         // The time of a smaller transfer may have been a pause.
-        (IN_FLIGHT_MIN / 2..self.sample_bytes / 4 * 5).contains(&demand.needs.bytes)
-            && !sabotage::on(Sabotage::LinkUnbounded)
-            && self
-                .bytes_within(left, now)
-                .is_some_and(|bytes| bytes < demand.total.bytes + demand.needs.bytes)
+        self.valid_sample(now).is_some_and(|sample| {
+            (IN_FLIGHT_MIN / 2..sample.bytes / 4 * 5).contains(&demand.needs.bytes)
+                && sample.bytes_within(left) < demand.total.bytes + demand.needs.bytes
+                && !sabotage::on(Sabotage::LinkUnbounded)
+        })
     }
 }
 

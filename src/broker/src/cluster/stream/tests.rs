@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::advance;
 
 use super::CopyResult::{Applied, Lost, NotProposed, Returned};
+use super::shares::TRANSIT_TIME;
 use super::*;
 
 const HOLD: Duration = Duration::from_secs(1);
@@ -58,7 +59,7 @@ fn command(stream: &Stream, port: u16, wire_bytes: usize) -> oneshot::Receiver<O
 
 fn open(stream: &Stream) -> PassId {
     let pass = stream.next_pass();
-    stream.begin_pass(false);
+    stream.begin_pass(1, false);
     pass
 }
 
@@ -283,4 +284,52 @@ async fn acknowledgements_without_a_pause_are_not_throttled() {
     open(&stream);
     let rounds = 0..ACKS.div_ceil(ROUND_WRITES);
     assert_eq!(rounds.flat_map(|_| take(&stream)).count(), ACKS);
+}
+
+/// Lets one write expire in flight, after the leader has changed to `term`.
+async fn expire_one(stream: &Stream, term: u64) -> PassId {
+    let _expired = send(stream);
+    let old = open(stream);
+    take(stream);
+    advance(REPLY_WITHIN).await;
+    let pass = stream.next_pass();
+    stream.begin_pass(term, false);
+    stream.record(old, 1, Lost("late".into()));
+    pass
+}
+
+/// Sends 8 KiB from each of 200 connections, and returns the number of writes that get room.
+fn admitted(stream: &Stream) -> usize {
+    (1..=200).for_each(|port| drop(send_from(stream, port, 8 << 10)));
+    (0..10).flat_map(|_| take(stream)).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expiry_bounds_small_senders_until_the_path_has_been_quiet() {
+    // Columns: the term at the expiry, the later pause in seconds, and the admitted writes.
+    for (term, pause, expected) in [(2, 0, 200), (1, 0, 5), (1, 3, 7), (1, 6, 42), (1, 10, 200)] {
+        let stream = stream();
+        expire_one(&stream, term).await;
+        advance(Duration::from_secs(pause)).await;
+        assert_eq!(admitted(&stream), expected, "{term} {pause}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repaired_path_takes_a_burst_without_a_refusal() {
+    let stream = stream();
+    let pass = expire_one(&stream, 1).await;
+    let outcomes = Vec::from_iter((0..500).map(|_| send_from(&stream, 1, 16 << 10)));
+    while !stream.is_empty() {
+        let copies = take(&stream);
+        advance(Duration::from_millis(20)).await;
+        for (number, _) in copies {
+            stream.record(pass, number, Applied(DONE));
+        }
+    }
+    assert!(
+        outcomes
+            .into_iter()
+            .all(|mut outcome| outcome.try_recv() == Ok(DONE))
+    );
 }

@@ -68,7 +68,8 @@ fn node_of(node: &Admin, broker_id: u64) -> Option<NodeId> {
     found.map(|known| known.node)
 }
 
-/// Transfers leadership to the broker that the request names (`mqadmin electMaster`).
+/// Transfers leadership to the broker that the request names (`mqadmin electMaster`). The reply
+/// names the next leader. If the links are too slow for a transfer, any voter can win.
 async fn elect(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let asked = request.frame().header.ext.required_i64("brokerId");
     let asked = asked.map_err(|error| refuse(response::SYSTEM_ERROR, error.to_string()))?;
@@ -77,15 +78,16 @@ async fn elect(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
         let text = format!("cannot transfer leadership to broker {asked}: {why}");
         refuse(response::CONTROLLER_ELECT_MASTER_FAILED, text)
     };
-    let to = to.ok_or_else(|| failed("no member of the group has this brokerId".to_string()))?;
+    let mut to =
+        to.ok_or_else(|| failed("no member of the group has this brokerId".to_string()))?;
     if to != node.id() {
         if node.store.nodes_in_maintenance().contains(&to) {
             let why = "the successor is in maintenance. Run `quorumlog maintenance end` first";
             return Err(failed(why.to_string()));
         }
         let group = &node.cluster.group;
-        group
-            .transfer_to(to)
+        to = group
+            .transfer_or_resign(to)
             .await
             .map_err(|error| failed(error.to_string()))?;
     }

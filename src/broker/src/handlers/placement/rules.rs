@@ -49,6 +49,12 @@ pub enum Obstacle {
          `quorumlog leader transfer`"
     )]
     BackOff,
+    /// The node has resigned because its links were too slow.
+    #[error(
+        "has given way, because its links were too slow. Repair them, and then wait up to 30 \
+         minutes, or run `quorumlog leader transfer`"
+    )]
+    GaveWay,
 }
 
 /// Two voters have different lists of preferred leaders.
@@ -99,6 +105,7 @@ pub(super) struct Candidate {
     /// The time for which the node has been able to lead without interruption.
     pub able_for: Result<Duration, Obstacle>,
     pub backs_off: bool,
+    pub has_given_way: bool,
 }
 
 /// Returns the first candidate that may take the leadership now, or `None` if there is no
@@ -111,6 +118,7 @@ pub(super) fn choose(
     for candidate in candidates {
         let obstacle = match candidate.able_for {
             Err(obstacle) => obstacle,
+            Ok(_) if candidate.has_given_way => Obstacle::GaveWay,
             Ok(_) if candidate.backs_off => Obstacle::BackOff,
             Ok(time) if time < STABLE_FOR && !is_leaving => Obstacle::Recent,
             Ok(_) => return Ok(Some(candidate.node)),

@@ -127,6 +127,7 @@ async fn observe(node: &Placing, better: &[NodeId], seen: &mut Observations) -> 
     let candidate = |&id: &NodeId| Candidate {
         node: id,
         able_for: able_for(id),
+        has_given_way: node.cluster.group.connectivity().has_given_way(id),
         backs_off: node
             .store
             .settings(|settings| settings.placement.backs_off(id, now_ms))

@@ -8,6 +8,7 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use super::health::{
     Health, Impairment, Member, NodeReport, State, active_leader, leader, reports,
 };
+use super::slow_nodes;
 use crate::cluster::clock::SKEW_WARNING_MS;
 
 /// The longest time for which a response to the leader shows that a connected replica runs, in ms.
@@ -70,7 +71,7 @@ fn has_other_state(one: &NodeReport, other: &NodeReport) -> bool {
 
 /// Returns whether a replica has no report, although it responds to the leader. On a full or lossy
 /// link, the request for the report waits behind entries.
-fn is_slow(member: &Member, members: &[Member]) -> bool {
+fn has_late_report(member: &Member, members: &[Member]) -> bool {
     let Some(leader) = leader(members).filter(|_| member.report.is_none()) else {
         return false;
     };
@@ -96,7 +97,14 @@ fn problem(member: &Member, members: &[Member]) -> Option<Problem> {
     }
     match member.reliable(leader) {
         Err(Impairment::Unreachable) if fork(member, members).is_some() => Some(Problem::Forked),
-        Err(Impairment::Unreachable) if is_slow(member, members) => Some(Problem::ReportMissing),
+        Err(Impairment::Unreachable | Impairment::Behind)
+            if slow_nodes::explains(member, members) =>
+        {
+            None
+        }
+        Err(Impairment::Unreachable) if has_late_report(member, members) => {
+            Some(Problem::ReportMissing)
+        }
         Err(Impairment::Unreachable) => Some(Problem::Unreachable),
         Err(Impairment::NoInodes) => Some(Problem::NoInodes),
         Err(Impairment::NoDiskSize) => Some(Problem::NoDiskSize),
@@ -122,7 +130,9 @@ fn missing_links(members: &[Member]) -> Vec<Reason> {
     let running = members
         .iter()
         // Late responses do not show whether a connection is missing.
-        .filter(|member| !is_slow(member, members))
+        .filter(|member| {
+            !has_late_report(member, members) && !slow_nodes::explains(member, members)
+        })
         .filter(|member| member.report.is_some() || is_seen(&member.name));
     let pairs = running
         .clone()
@@ -144,7 +154,8 @@ fn missing_links(members: &[Member]) -> Vec<Reason> {
 
 /// Returns whether a leader that should have replicas stores messages without them.
 fn has_single_copy(leader: &NodeReport) -> bool {
-    let is_replicated = leader.wants_copies || !leader.replicas.is_empty();
+    let is_replicated =
+        leader.wants_copies || leader.total_replicas > 1 || !leader.replicas.is_empty();
     let is_alone = leader.master_slave && leader.in_sync == Some(1) && leader.refuses.is_none();
     is_replicated && is_alone
 }
@@ -208,6 +219,7 @@ pub(crate) fn assess(members: &[Member]) -> Health {
     for (problem, nodes) in problems {
         problem.report(&nodes, &mut health);
     }
+    slow_nodes::amend(&mut health, members);
     if leader.is_some_and(has_single_copy) {
         health.mention(reasons::single_copy());
     }
@@ -274,10 +286,9 @@ fn writes(members: &[Member], leader: Option<&NodeReport>) -> Writes {
         .count();
     let voters = voters.count();
     let needed = voters / 2 + 1;
-    let local = members.iter().filter(|member| !member.is_remote());
     let refusal = leader.and_then(|leader| Some(leader.reason(leader.refuses.as_ref()?)));
     match (leader, refusal) {
-        (Some(leader), None) => accepted_writes(leader, local.count()),
+        (Some(leader), None) => accepted_writes(leader, members),
         (None, _) if active_leader(members).is_some() => Writes::refused(
             reasons::leader_not_reached(active_leader(members).unwrap_or_default()),
             Some(reasons::try_other_nodes()),
@@ -321,9 +332,18 @@ fn no_leader(members: &[Member]) -> Writes {
     writes
 }
 
-fn accepted_writes(leader: &NodeReport, members: usize) -> Writes {
+fn accepted_writes(leader: &NodeReport, all: &[Member]) -> Writes {
+    // A replica can have stored the entries without having applied them.
+    let is_behind = |name: &String| {
+        let member = all.iter().find(|member| member.name == *name);
+        member.is_some_and(|member| problem(member, all) == Some(Problem::Behind))
+    };
     let replicas = leader.replicas.iter();
-    let in_sync = 1 + replicas.filter(|replica| replica.in_sync).count();
+    let in_sync = 1 + replicas
+        .filter(|replica| replica.in_sync && !is_behind(&replica.name))
+        .count();
+    let joined = all.iter().filter(|member| !member.is_remote()).count();
+    let members = joined.max(leader.total_replicas);
     let leads = if leader.master_slave {
         reasons::accepts_writes(&leader.label, in_sync, members)
     } else {
@@ -332,6 +352,10 @@ fn accepted_writes(leader: &NodeReport, members: usize) -> Writes {
     let mut health = Health::new(State::Healthy, leads);
     if leader.lacks_slaves {
         health.degrade(reasons::lacks_slaves());
+    }
+    if joined < members {
+        health.degrade(reasons::slaves_missing(members - joined));
+        health.advise(reasons::start_slaves());
     }
     let outlook = leader.lacks_slaves.then(reasons::await_slaves);
     Writes { health, outlook }

@@ -213,6 +213,17 @@ pub struct NodeReport {
     /// On a data node with a certificate: its expiry, in seconds since the Unix epoch. Version
     /// 1.1.0 sends none.
     pub certificate_expiry_seconds: Option<u64>,
+    /// In master/slave mode: `totalReplicas`, or 0. Versions before 1.3.0 send neither this field
+    /// nor the following ones.
+    pub total_replicas: usize,
+    /// The bytes that the node has sent to its peers and consumers in the last second.
+    pub output_bytes_per_second: u64,
+    /// Whether the node is a leader whose own disk is slow.
+    pub has_slow_disk: bool,
+    /// Whether the node refuses sends because its link to the leader is congested.
+    pub forwards_slowly: bool,
+    /// Whether the node has resigned because of slow links within the last 30 minutes.
+    pub has_given_way: bool,
 }
 
 /// The file `backup-status`, which the scheduled backup writes into the data directory.
@@ -301,6 +312,12 @@ impl NodeReport {
         self.role == Role::Leader
     }
 
+    /// On a leader: the number of members that the main site has, or should have.
+    pub fn intended_replicas(&self) -> usize {
+        let local = self.replicas.iter().filter(|replica| !replica.is_remote);
+        self.total_replicas.max(1 + local.count())
+    }
+
     /// Records the code of `reason`, and returns its text for another field of the report.
     pub(super) fn record(&mut self, reason: Reason) -> String {
         let text = reason.text.clone();
@@ -384,6 +401,15 @@ pub struct Replica {
     pub matched: Option<u64>,
     /// For a witness: the part of the log that it must still copy.
     pub backlog: Option<Backlog>,
+    /// The highest age of the oldest entry that the member lacked in the last second, in ms. It is
+    /// absent unless the member responds. Versions before 1.3.0 send none.
+    pub wait_ms: Option<u64>,
+    /// The bytes that the leader has sent to the member in that second.
+    pub bytes_per_second: Option<u64>,
+    /// Whether the member is slow, and is not just catching up.
+    pub is_slow: bool,
+    /// Whether the cause is the network.
+    pub has_slow_link: bool,
 }
 
 /// The part of the leader's log that a witness lacks.

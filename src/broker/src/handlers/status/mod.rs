@@ -13,6 +13,7 @@ pub mod report;
 mod runtime_info;
 mod runtime_keys;
 pub mod settings;
+mod slow_nodes;
 mod state;
 pub mod upgrade;
 pub(crate) mod warnings;

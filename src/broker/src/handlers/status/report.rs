@@ -90,6 +90,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
     let connectivity = cluster.group.connectivity();
     let data_nodes = cluster.names.data_nodes().into_iter();
     let verdict = cluster.verdict();
+    let speeds = cluster.group.speeds();
     let dead_letters = node.store.dead_letter_counts();
     let mut report = NodeReport {
         label: cluster.names.of(status.node),
@@ -139,6 +140,11 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
         backup: node.backup.lock().clone(),
         backup_host: node.backup_host.lock().clone(),
         certificate_expiry_seconds: node.certificate_expiry_seconds(),
+        total_replicas: node.config.acks.total,
+        output_bytes_per_second: speeds.output,
+        has_slow_disk: speeds.has_slow_disk,
+        forwards_slowly: cluster.forwards_slowly(),
+        has_given_way: cluster.group.has_given_way(),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
         ..with_placement(node, of_process(&node.config, &cluster.group, &status))
@@ -157,6 +163,7 @@ fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeR
     warnings.extend(warnings::of_retention(report));
     warnings.extend(report.replicas.iter().filter_map(backlog::warning));
     warnings.extend(backup::warnings(report));
+    warnings.extend(report.has_given_way.then(reasons::gave_way));
     report.warnings = warnings.into_iter().map(|why| report.record(why)).collect();
     let conflicts = conflicts(node, standing).into_iter();
     report.conflicts = conflicts.map(|why| report.record(why)).collect();
@@ -289,7 +296,14 @@ async fn replica(node: &Reporting, status: &Status, replica: &ReplicaStatus) -> 
     let is_witness = view.borrow().witnesses.contains(&replica.node);
     let space = node.witness_spaces.lock().get(&replica.node).copied();
     let log = status.first_position..status.end_position;
+    let speed = cluster.group.speeds().replicas.get(&replica.node).copied();
+    // A remote replica has its own limit.
+    let slow = speed.filter(|speed| speed.is_slow && !speed.gains && !is_remote(replica.node));
     Replica {
+        wait_ms: speed.map(|speed| speed.wait.as_millis() as u64),
+        bytes_per_second: speed.map(|speed| speed.bytes_per_second),
+        is_slow: slow.is_some(),
+        has_slow_link: slow.is_some_and(|speed| speed.has_slow_link),
         name: name(replica.node),
         label: cluster.names.of(replica.node),
         address: cluster

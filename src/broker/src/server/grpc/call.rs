@@ -256,9 +256,9 @@ pub(super) async fn authenticate(
     let attempt = admission.attempt(authorizer.claim(name)).await;
     let date = header(headers, "x-mq-date-time");
     let login = if name.is_empty() || is_recent(date, router.node.system_time_ms()) {
-        authorizer.login(name, |password: &Secret| {
-            signature::verify_date(date, hex, password)
-        })
+        let proves = |password: &Secret| signature::verify_date(date, hex, password);
+        let login = authorizer.login(name, proves);
+        login.map_err(|refusal| router.explain_login(refusal))
     } else {
         Err(Cause::Denied.refusal(
             "authentication failed: x-mq-date-time is not a time within 24 hours of the broker's \

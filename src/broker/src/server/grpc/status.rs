@@ -16,6 +16,7 @@ pub(super) fn of_refusal(refusal: Refusal) -> Status {
             "[REFUSED] in-sync replicas not enough:",
         ),
         Refusal::Unavailable(_) => (Code::HaNotAvailable, "[REFUSED]"),
+        Refusal::CatchingUp(_) => (Code::InternalServerError, "[REFUSED] node not ready:"),
         Refusal::DiskFull { .. }
         | Refusal::ReplicasFull
         | Refusal::WitnessFull

@@ -233,7 +233,10 @@ async fn subscribe(
         && let Err(reason) = node.cluster.verdict().local_reads
     {
         let why = format!("the group {group} is unknown to this node, which {reason}");
-        return Err(status::of_refusal(Refusal::Unavailable(why)));
+        let refusal = node
+            .cluster
+            .explain_missing_state(Refusal::Unavailable(why));
+        return Err(status::of_refusal(refusal));
     }
     node.group_or_new(&group).map_err(status::of_refusal)
 }

@@ -179,7 +179,7 @@ pub fn dispatch<N: Send + Sync>(
             match origin.channel.filter(|_| must_close) {
                 Some(channel) => channel.close(),
                 None if prefers_timeout && refusal.is_retryable() => {}
-                None => respond(encoder.encode(Err(refusal))),
+                None => respond(encoder.encode(Err(router.explain_login(refusal)))),
             }
             return false;
         }

@@ -140,10 +140,9 @@ impl Encoder {
             Refusal::Unavailable(_) => (response::SYSTEM_BUSY, "[REFUSED]"),
             // The Java client retries after SYSTEM_ERROR and reports only its last attempt, so the
             // application could see a definite refusal for a message that is stored.
-            Refusal::Unknown(_) => (
-                response::RPC_TIME_OUT,
-                "[UNKNOWN] in-sync replicas not enough:",
-            ),
+            Refusal::Unknown(_) => (response::RPC_TIME_OUT, "[UNKNOWN]"),
+            // The Java 4.9 client retries this code at another node, but not SYSTEM_BUSY.
+            Refusal::CatchingUp(_) => (response::SYSTEM_ERROR, "[REFUSED] node not ready:"),
         };
         self.error(code, format!("{prefix} {refusal}"))
     }

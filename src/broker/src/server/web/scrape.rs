@@ -461,8 +461,7 @@ fn security(out: &mut Series, tls: &Acceptor) {
 
 fn replicas(out: &mut Series, report: &NodeReport) {
     let in_sync = report.replicas.iter().filter(|replica| replica.in_sync);
-    let local = report.replicas.iter().filter(|replica| !replica.is_remote);
-    let (all, in_sync) = (1 + local.count(), 1 + in_sync.count());
+    let (all, in_sync) = (report.intended_replicas(), 1 + in_sync.count());
     out.put("quorumlog_replicas", &[], all as f64);
     out.put("quorumlog_replicas_in_sync", &[], in_sync as f64);
     let lease_seconds = report.lease_left_ms.unwrap_or(0) as f64 / 1000.0;
@@ -476,6 +475,11 @@ fn replicas(out: &mut Series, report: &NodeReport) {
             out.put("quorumlog_remote_replica", labels, 1.0);
         } else {
             out.put("quorumlog_replica_in_sync", labels, replica.in_sync.into());
+            out.put("quorumlog_replica_slow", labels, replica.is_slow.into());
+        }
+        if let Some((ms, bytes)) = replica.wait_ms.zip(replica.bytes_per_second) {
+            out.put("quorumlog_replica_wait_seconds", labels, ms as f64 / 1000.0);
+            out.put("quorumlog_replica_bytes_per_second", labels, bytes as f64);
         }
         if let Some(bytes) = replica.lag_bytes {
             out.put("quorumlog_replica_lag_bytes", labels, bytes as f64);

@@ -120,11 +120,13 @@ fn the_first_stable_candidate_without_a_back_off_is_chosen() {
             node: 1,
             able_for,
             backs_off,
+            has_given_way: false,
         };
         let second = Candidate {
             node: 2,
             able_for: Ok(STABLE_FOR),
             backs_off: false,
+            has_given_way: false,
         };
         assert_eq!(choose(&[first, second], is_leaving), Ok(Some(expected)));
         assert_eq!(choose(&[first], is_leaving).is_ok(), expected == 1);

@@ -113,7 +113,7 @@ fn the_summary_states_the_problem_and_the_action() {
         ("Lfw", "healthy: n0 leads, 3 of 3 in sync"),
         ("Lrw", "degraded: n0 leads, 3 of 3 in sync; n1 is resyncing"),
         ("Lrf", "degraded: n0 leads, 3 of 3 in sync; n1 is resyncing"),
-        ("Lpw", "degraded: n0 leads, 3 of 3 in sync; n1 is behind"),
+        ("Lpw", "degraded: n0 leads, 2 of 3 in sync; n1 is behind"),
         ("Lww", "degraded: n0 leads, 3 of 3 in sync; only one voter"),
         ("-fw", "unavailable: writes are refused because no leader"),
         (
@@ -309,4 +309,58 @@ fn a_node_is_bypassed_only_if_a_peer_names_a_leader_that_it_does_not_follow() {
     let mut cut_from_leader = group("-ff");
     cut_from_leader[2].report.as_mut().unwrap().active_leader = Some("n0".into());
     assert!(report_of(cut_from_leader).is_bypassed());
+}
+
+#[test]
+fn the_verdict_blames_the_slow_end_of_the_links() {
+    // Each follower is `f`ast, or has a slow `l`ink or a slow `d`isk.
+    for (letters, speeds, expected) in [
+        (
+            "Lff",
+            "lf",
+            "degraded: n0 leads, 3 of 3 in sync; n1 is slow",
+        ),
+        (
+            "Lff",
+            "dd",
+            "degraded: n0 leads, 3 of 3 in sync; n1 and n2 are slow",
+        ),
+        (
+            "Lp-",
+            "ll",
+            "degraded: n0 leads, 2 of 3 in sync; n0 is slow to reach any replica",
+        ),
+        (
+            "Lf",
+            "l",
+            "degraded: n0 leads, 2 of 2 in sync; the link from n0 to n1 is slow",
+        ),
+        ("Lff", "ff", "healthy: n0 leads, 3 of 3 in sync"),
+    ] {
+        let mut members = group(letters);
+        let leader = members[0].report.as_mut().unwrap();
+        for (replica, letter) in leader.replicas.iter_mut().zip(speeds.chars()) {
+            replica.label = replica.name.clone();
+            replica.is_slow = letter != 'f';
+            replica.has_slow_link = letter == 'l';
+            replica.wait_ms = Some(if replica.is_slow { 900 } else { 0 });
+        }
+        let health = assess(&members).to_string();
+        assert_eq!(
+            health.split(". ").next(),
+            Some(expected),
+            "{letters} {speeds}"
+        );
+    }
+}
+
+#[test]
+fn a_master_counts_the_slaves_that_have_never_joined() {
+    let mut members = group("L");
+    let master = members[0].report.as_mut().unwrap();
+    (master.master_slave, master.total_replicas, master.in_sync) = (true, 3, Some(1));
+    assert_eq!(master.intended_replicas(), 3);
+    let expected = "degraded: n0 accepts writes, 1 of 3 in sync; totalReplicas expects 2 more \
+                    slave(s); new messages have only one copy";
+    assert!(assess(&members).to_string().starts_with(expected));
 }

@@ -72,11 +72,7 @@ fn refusals_have_the_documented_codes_and_remarks() {
             2,
             "[REFUSED] broker busy: the write queue is full",
         ),
-        (
-            Refusal::Unknown("why".to_string()),
-            -1006,
-            "[UNKNOWN] in-sync replicas not enough: why",
-        ),
+        (Refusal::Unknown("why".to_string()), -1006, "[UNKNOWN] why"),
     ];
     for (error, code, remark) in table {
         assert_eq!(error.is_definite(), remark.starts_with("[REFUSED]"));

@@ -86,7 +86,7 @@ function node({ name, broker_id, address, report, in_maintenance, is_witness }, 
 
 function edge(member, leader) {
   const replica = leader.replicas.find(replica => replica.name === member.name) ?? {};
-  const tone = replica.in_sync && member.report ? "ok" : replica.in_sync || member.report ? "warn" : "bad";
+  const tone = replica.in_sync && member.report && !replica.is_slow ? "ok" : replica.in_sync || member.report ? "warn" : "bad";
   const seconds = replica.lag_seconds == null ? t(", an unknown time")
     : replica.lag_seconds >= 1 ? `, ${span(1000 * replica.lag_seconds)}` : "";
   // The last confirmation of an unreachable replica says nothing about its present state.
@@ -98,7 +98,8 @@ function edge(member, leader) {
     const isClose = replica.lag_seconds != null && replica.lag_seconds <= REMOTE_LAG_SECONDS;
     return h(`div.edge.${member.report && isClose ? "ok" : tone}`, h("b", t("asynchronous")), h("i"), h("small", lag));
   }
-  return h(`div.edge.${tone}`, h("b", replica.in_sync ? t("in sync") : t("not in sync")), h("i"), h("small", lag));
+  const state = replica.is_slow ? t("slow") : replica.in_sync ? t("in sync") : t("not in sync");
+  return h(`div.edge.${tone}`, h("b", state), h("i"), h("small", lag));
 }
 
 export const canvas = (kind, label, ...shapes) =>

@@ -245,6 +245,7 @@ export default {
   "asynchronous": "异步",
   "in sync": "已同步",
   "not in sync": "未同步",
+  "slow": "过慢",
   "guarantees held": "各项保证均成立",
   "a guarantee was violated": "有保证被违反",
   "the machine was too slow": "机器太慢",

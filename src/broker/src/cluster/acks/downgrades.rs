@@ -1,0 +1,150 @@
+//! The slow replicas that leave the in-sync set. `quorumlog_raft` defines a slow replica.
+//!
+//! RocketMQ removes a slave when its gap reaches `haMaxGapNotInSync`. Here admission follows the
+//! rate of the replicas for which writes wait, so their gap never grows that far.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorumlog_config::{AckPolicy, Copies};
+use quorumlog_raft::NodeId;
+use quorumlog_raft::group::Speed;
+use quorumlog_raft::sabotage::{self, Sabotage};
+use tokio::time::Instant;
+
+/// The time for which a removed replica must keep up before it returns.
+const RETURNS_AFTER: Duration = Duration::from_secs(30);
+
+/// The removed replicas, each with the last time at which it trailed.
+#[derive(Default)]
+pub(super) struct Downgrades(BTreeMap<NodeId, Instant>);
+
+impl Downgrades {
+    /// Returns the members of `in_sync` that leave it, and the removed replicas whose gap has since
+    /// become too large. The rest is never smaller than the `majority` of the voters, or than the
+    /// minimum of the `policy`.
+    pub fn update(
+        &mut self,
+        policy: &AckPolicy,
+        majority: usize,
+        in_sync: &BTreeSet<NodeId>,
+        speeds: &BTreeMap<NodeId, Speed>,
+        now: Instant,
+    ) -> BTreeSet<NodeId> {
+        // A replica without a speed has stopped responding, and returns like any other.
+        self.0.retain(|node, trailed| {
+            speeds.get(node).is_some_and(|speed| {
+                if speed.trails {
+                    *trailed = now;
+                }
+                now < *trailed + RETURNS_AFTER || speed.is_late
+            })
+        });
+        let (wanted, is_fixed) = match policy.copies {
+            Copies::Exactly(copies) => (copies, true),
+            Copies::AtMost(copies) => (copies, false),
+            Copies::AllInSync => (usize::MAX, false),
+        };
+        // With a fixed number, each send without the replica fails. It therefore returns at once.
+        let stays_out =
+            |node, speed: &Speed| self.0.contains_key(node) && (speed.is_late || !is_fixed);
+        let mut slow: Vec<_> = speeds
+            .iter()
+            .filter(|(node, speed)| {
+                in_sync.contains(node) && (speed.is_slow || stays_out(*node, speed))
+            })
+            .collect();
+        if in_sync.len() - slow.len() >= wanted || sabotage::on(Sabotage::SlowReplicaInSync) {
+            slow.clear();
+        }
+        slow.sort_by_key(|(_, speed)| Reverse(speed.wait));
+        let optional = in_sync
+            .len()
+            .saturating_sub(policy.in_sync_min.max(majority));
+        let mut removed: BTreeSet<_> = slow.iter().take(optional).map(|(node, _)| **node).collect();
+        for node in &removed {
+            self.0.entry(*node).or_insert(now);
+        }
+        removed.extend(self.0.keys().filter(|node| !in_sync.contains(node)));
+        removed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Copies::*;
+    use super::*;
+
+    /// Returns the removed nodes. The leader is node 0. A replica is `s`low, `t`rails in a flood,
+    /// is `l`ate, or `f`ast. A later replica has waited for longer.
+    fn removed(
+        state: &mut Downgrades,
+        keys: (Copies, usize, usize),
+        replicas: &str,
+        now: Instant,
+    ) -> String {
+        let (copies, in_sync_min, majority) = keys;
+        let policy = AckPolicy {
+            copies,
+            in_sync_min,
+            ..AckPolicy::default()
+        };
+        let speed = |(node, letter)| {
+            let speed = Speed {
+                wait: Duration::from_secs(node),
+                is_slow: letter == 's',
+                trails: "st".contains(letter),
+                is_late: letter != 'f',
+                ..Speed::default()
+            };
+            (node, speed)
+        };
+        let speeds = (1..).zip(replicas.chars()).map(speed).collect();
+        let in_sync = (0..=replicas.len() as u64).collect();
+        let removed = state.update(&policy, majority, &in_sync, &speeds, now);
+        removed.iter().map(NodeId::to_string).collect()
+    }
+
+    #[test]
+    fn a_slow_replica_leaves_if_writes_wait_for_it_and_can_do_without_it() {
+        // The keys are the copies, the minimum and the majority.
+        for (keys, replicas, expected) in [
+            ((AtMost(2), 1, 1), "s", "1"),
+            ((AtMost(2), 1, 1), "t", ""),
+            ((AtMost(2), 1, 1), "sf", ""),
+            ((AtMost(2), 1, 1), "ss", "12"),
+            ((AtMost(3), 2, 1), "ss", "2"),
+            ((Exactly(2), 1, 1), "s", "1"),
+            ((Exactly(2), 2, 1), "s", ""),
+            ((AllInSync, 1, 2), "sf", "1"),
+            ((AllInSync, 1, 2), "ss", "2"),
+            ((AllInSync, 3, 2), "sf", ""),
+        ] {
+            let found = removed(&mut Downgrades::default(), keys, replicas, Instant::now());
+            assert_eq!(found, expected, "{keys:?} {replicas}");
+        }
+    }
+
+    #[test]
+    fn a_removed_replica_returns_after_it_has_kept_up_for_30_seconds() {
+        let (start, mut adaptive, mut fixed) =
+            (Instant::now(), Downgrades::default(), Downgrades::default());
+        // Columns: the second, the replica, and its removal with an adaptive and a fixed number.
+        for (second, replica, expected) in [
+            (0, "s", ["1", "1"]),
+            (20, "t", ["1", "1"]),
+            (49, "f", ["1", ""]),
+            (50, "l", ["1", "1"]),
+            (51, "f", ["", ""]),
+            (52, "l", ["", ""]),
+        ] {
+            let now = start + Duration::from_secs(second);
+            let found = [
+                removed(&mut adaptive, (AtMost(2), 1, 1), replica, now),
+                removed(&mut fixed, (Exactly(2), 1, 1), replica, now),
+            ];
+            assert_eq!(found, expected, "{second}");
+        }
+    }
+}
