@@ -102,15 +102,17 @@ impl State {
     pub(super) fn distance_ms(&mut self, id: u64) -> Option<u64> {
         let sender = self.endpoints.get(&id)?;
         let zones = self.zones_of(sender)?;
+        let bottleneck = self.thin_link(id)?;
         let neighbours = self.endpoints.iter().filter(|(other, endpoint)| {
             **other != id
                 && endpoint.owner.machine == sender.owner.machine
-                && self.zones_of(endpoint).is_some()
+                && self.thin_link(**other).as_ref() == Some(&bottleneck)
         });
         let in_flight: usize = neighbours
             .map(|(_, endpoint)| endpoint.outgoing_bytes.min(endpoint.congestion.window))
             .sum();
-        let queued_ms = ((in_flight / zones.bytes_per_ms) as u64).saturating_sub(zones.delay_ms);
+        let queued_ms =
+            ((in_flight / bottleneck.bytes_per_ms) as u64).saturating_sub(zones.delay_ms);
         let jitter_ms = self.rng.below(2 * zones.jitter_ms as usize + 1) as u64;
         Some(zones.delay_ms - zones.jitter_ms + jitter_ms + queued_ms.min(zones.queue_ms))
     }

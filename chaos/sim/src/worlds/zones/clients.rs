@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_broker::handlers::status::health::GroupReport;
 use quorumlog_drills::wire::{Connection, Frame, Message, SendOutcome, Topic, classify};
 use quorumlog_protocol::codes::request;
 use tokio::task::spawn_local;
@@ -107,6 +108,20 @@ impl Clients {
             .await
     }
 
+    /// Makes `leader` the preferred leader, and returns whether that succeeded.
+    pub async fn prefer(self, leader: Machine) -> bool {
+        let frame = Frame::request(request::UPDATE_BROKER_CONFIG);
+        let setting = format!("preferredLeaderId=n{leader}");
+        self.call(leader, frame.with_body(setting)).await
+    }
+
+    /// Returns the status of the group, as `node` collects it.
+    pub async fn status(self, node: Machine) -> Option<GroupReport> {
+        let connection = connect(&self.interface, address(node)).await.ok()?;
+        let frame = Frame::request(request::GET_BROKER_RUNTIME_INFO).with("report", "group");
+        serde_json::from_slice(&connection.call(frame).await.ok()?.body).ok()
+    }
+
     /// Writes about `bytes` to the log.
     pub async fn fill(self, node: Machine, bytes: usize) {
         let connection = connect(&self.interface, address(node)).await;
@@ -124,6 +139,11 @@ impl Clients {
                 match load {
                     None => sender.paced(BYSTANDER_BYTES, BYSTANDER_INTERVAL).await,
                     Some(Load::Steady) => sender.paced(8 << 10, Duration::from_millis(4)).await,
+                    Some(Load::Light) => sender.paced(4 << 10, Duration::from_millis(10)).await,
+                    Some(Load::Crowd { connections }) => {
+                        let interval = Duration::from_millis(4) * connections as u32;
+                        sender.paced(8 << 10, interval).await;
+                    }
                     Some(Load::Large) => sender.repeat(4000 << 10, Duration::from_secs(2)).await,
                     Some(Load::Flood { sends, bytes }) => {
                         let repeat = |_| spawn_local(sender.clone().repeat(bytes, Duration::ZERO));

@@ -4,7 +4,7 @@
 //! show whether the group distinguishes load from a failure. Most seeds add one fault.
 //!
 //! - [`Plan`] derives the distance, the load and the fault from the seed.
-//! - `world` runs the nodes and the fault.
+//! - `world` runs the nodes and the fault. `world::slow` has the faults that only slow a node down.
 //! - `clients` sends the messages, and records their results.
 //! - `rules` checks the invariants.
 

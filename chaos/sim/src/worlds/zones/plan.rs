@@ -11,6 +11,8 @@ const MBIT_50: usize = 6250;
 const MBIT_100: usize = 12_500;
 const GBIT: usize = 125_000;
 
+const MODES: [Mode; 3] = [Mode::Majority, Mode::Adaptive, Mode::AllInSync];
+
 /// The sends of the producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Load {
@@ -20,6 +22,47 @@ pub(super) enum Load {
     Flood { sends: usize, bytes: usize },
     /// One send of 4,000 KiB, and then a pause of two seconds.
     Large,
+    /// 100 sends of 4 KiB per second.
+    Light,
+    /// Each of this many connections sends 8 KiB at a time, and together 2 MB per second.
+    Crowd { connections: usize },
+}
+
+/// The replicas for which a send waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Majority,
+    /// All three, or two after a downgrade.
+    Adaptive,
+    AllInSync,
+}
+
+impl Mode {
+    pub fn keys(self) -> &'static str {
+        match self {
+            Mode::Majority => "",
+            Mode::Adaptive => "inSyncReplicas=3\nenableAutoInSyncReplicas=true\n",
+            Mode::AllInSync => "allAckInSyncStateSet=true\n",
+        }
+    }
+}
+
+/// A fault with which every node still responds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Slow {
+    /// The links from the leader are bad. An operator may ask for a transfer at once.
+    LeaderLinks {
+        is_transferred: bool,
+    },
+    /// The link from the leader to one follower is bad.
+    FollowerLink,
+    FollowerDisk,
+    /// One follower has crashed, and the link to the other one is bad.
+    LastLink,
+    AllLinks,
+    AllDisks,
+    /// The distance grows tenfold, and the connections stay.
+    Distance,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,15 +72,20 @@ pub(super) enum Fault {
     /// The leadership moves to a follower.
     Transfer,
     /// The links from the leader to this many followers drop large packets.
-    BlackHole { followers: usize },
+    BlackHole {
+        followers: usize,
+    },
     /// The disks of both followers complete no write.
     StuckDisks,
     /// The disk of the leader completes no write, and one follower crashes.
     StuckLeaderDisk,
     /// Both followers crash or lose power.
-    MajorityLoss { is_silent: bool },
+    MajorityLoss {
+        is_silent: bool,
+    },
     /// One follower copies a long backlog, and the other follower crashes.
     Refill,
+    Slow(Slow),
 }
 
 /// The parameters of one run.
@@ -51,6 +99,9 @@ pub struct Plan {
     /// Whether the leader runs for only a few milliseconds at a time. The timers allow for that.
     pub(super) is_starved: bool,
     pub(super) fault: Option<Fault>,
+    pub(super) mode: Mode,
+    /// Whether a bad link also stalls, as TCP does after a loss.
+    pub(super) is_lossy: bool,
     /// The time for which the group is observed without a fault.
     pub(super) calm_ms: u64,
 }
@@ -58,6 +109,66 @@ pub struct Plan {
 impl Plan {
     /// Derives a plan that observes the group without a fault for `seconds`.
     pub fn new(seed: u64, seconds: u64) -> Plan {
+        match seed % 3 {
+            1 => Plan::with_slow_node(seed, seconds),
+            _ => Plan::with_outage(seed, seconds),
+        }
+    }
+
+    /// Derives a plan whose load the group could carry without its fault.
+    fn with_slow_node(seed: u64, seconds: u64) -> Plan {
+        let rng = &mut Rng::new(seed);
+        let leader_links = |is_transferred| Slow::LeaderLinks { is_transferred };
+        let faults = [
+            leader_links(false),
+            leader_links(false),
+            leader_links(true),
+            Slow::FollowerLink,
+            Slow::FollowerDisk,
+            Slow::LastLink,
+            Slow::AllLinks,
+            Slow::AllLinks,
+            Slow::AllDisks,
+            Slow::Distance,
+        ];
+        let fault = faults[seed as usize % faults.len()];
+        let load = match fault {
+            Slow::AllLinks if seed % 2 == 1 => Load::Crowd { connections: 200 },
+            Slow::AllLinks => Load::Steady,
+            Slow::AllDisks | Slow::Distance => Load::Light,
+            _ => *pick(&[Load::Steady, Load::Light], rng),
+        };
+        let delay_ms = match fault {
+            Slow::Distance => 2,
+            _ => *pick(&[1, 10, 25], rng),
+        };
+        let mode = match fault {
+            Slow::AllDisks => *pick(&[Mode::Adaptive, Mode::AllInSync], rng),
+            _ => *pick(&MODES, rng),
+        };
+        Plan {
+            seed,
+            zones: Zones {
+                machines: NODES,
+                delay_ms,
+                jitter_ms: delay_ms / 5,
+                bytes_per_ms: *pick(&[MBIT_100, GBIT], rng),
+                queue_ms: *pick(&[10, 50, 100], rng),
+            },
+            load,
+            loaded: match fault {
+                Slow::LeaderLinks { .. } => 1,
+                _ => rng.below(2),
+            },
+            is_starved: false,
+            fault: Some(Fault::Slow(fault)),
+            mode,
+            is_lossy: rng.percent(50),
+            calm_ms: seconds * 1000,
+        }
+    }
+
+    fn with_outage(seed: u64, seconds: u64) -> Plan {
         let rng = &mut Rng::new(seed);
         let is_silent = rng.percent(50);
         let faults = [
@@ -92,7 +203,7 @@ impl Plan {
         };
         let bytes_per_ms = match load {
             _ if fault == Some(Fault::Refill) => MBIT_100,
-            Load::Steady => *pick(&[MBIT_100, GBIT], rng),
+            Load::Steady | Load::Light | Load::Crowd { .. } => *pick(&[MBIT_100, GBIT], rng),
             Load::Flood { .. } => MBIT_50,
             Load::Large => MBIT_100,
         };
@@ -115,6 +226,11 @@ impl Plan {
             loaded: rng.below(2),
             is_starved,
             fault,
+            mode: match fault {
+                None => *pick(&MODES, rng),
+                Some(_) => Mode::Majority,
+            },
+            is_lossy: false,
             calm_ms: seconds * 1000,
         }
     }

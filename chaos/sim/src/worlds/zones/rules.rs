@@ -9,6 +9,9 @@ pub(super) const CALM: &str = "I-73 load is no failure";
 const BYSTANDER: &str = "I-74 a greedy producer harms only itself";
 pub(super) const FAILOVER: &str = "I-75 a failover under load takes one election";
 const OUTAGE: &str = "I-76 an outage ends in a leader or in refusals";
+pub(super) const SLOW_NODE: &str = "I-83 a slow node is a failed node";
+pub(super) const EQUALLY_SLOW: &str = "I-84 equally slow nodes keep their roles";
+pub(super) const SHEDDING: &str = "I-85 an overload passes its capacity";
 const LEDGER: &str = "I-1 the log has each acknowledged message, and no refused message";
 
 /// Requires that `sends` is not empty, and that each of them satisfies `rule`.
@@ -30,7 +33,7 @@ fn each<'a>(
     violated(invariant, evidence)
 }
 
-fn is_acknowledged(sent: &Sent) -> bool {
+pub(super) fn is_acknowledged(sent: &Sent) -> bool {
     sent.answer == Answer::Acknowledged
 }
 
@@ -68,6 +71,21 @@ pub(super) fn check_refusals(sends: &[Sent], from_ms: u64) -> Verdict {
     each(OUTAGE, bystanders_from(sends, from_ms), |sent| {
         sent.answer == Answer::ReplicasMissing && sent.ended_ms <= sent.begun_ms + REFUSED_WITHIN_MS
     })
+}
+
+/// Checks that at least `percent` of the `sends` satisfy `rule`.
+pub(super) fn check_share<'a>(
+    invariant: &str,
+    sends: impl Iterator<Item = &'a Sent>,
+    percent: usize,
+    rule: impl Fn(&Sent) -> bool,
+) -> Verdict {
+    let sends: Vec<_> = sends.collect();
+    let kept = sends.iter().filter(|sent| rule(sent)).count();
+    match kept > 0 && 100 * kept >= percent * sends.len() {
+        true => Ok(()),
+        false => each(invariant, sends.into_iter(), rule),
+    }
 }
 
 /// Compares the number of `stored` messages with the results of all sends.

@@ -1,10 +1,12 @@
 //! The nodes of a run, and its steps.
 
+mod slow;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::clients::{Clients, TOPIC};
-use super::plan::{Fault, Load, Plan};
+use super::plan::{Fault, Load, Plan, Slow};
 use super::rules::{self, CALM, FAILOVER};
 use crate::check::counts::Counters;
 use crate::check::step::{check_digests, check_one_history};
@@ -12,7 +14,7 @@ use crate::check::verdict::{Verdict, Violation, require};
 use crate::driver::{Driver, Outcome};
 use crate::host::simulation::Ending;
 use crate::host::tcp::{Buffers, Machine};
-use crate::member::{NODES, Voters, address, config_with_default_timers};
+use crate::member::{Member, NODES, Voters, address, config_with_default_timers};
 use crate::trace::Trace;
 
 const STEP_MS: u64 = 1;
@@ -74,13 +76,14 @@ impl Driver for World {
     }
 
     fn step(&mut self) -> Verdict {
-        let keys = if self.plan.is_starved {
-            STARVED_TIMERS
-        } else {
-            ""
+        let plan = &self.plan;
+        let config = |node: &Member| {
+            let timers = if plan.is_starved { STARVED_TIMERS } else { "" };
+            let keys = format!("{timers}{}", plan.mode.keys());
+            config_with_default_timers(node.machine, 8 << 20, &keys)
         };
         let voters = &mut self.voters;
-        voters.start_due(|node| config_with_default_timers(node.machine, 8 << 20, keys))?;
+        voters.start_due(config)?;
         voters.observe_leader(|| self.counts.add("leader_changes"));
         if let Some(process) = &voters.nodes[voters.leader].process {
             let is_paused = self.is_starving && voters.now_ms % STARVED_MS.1 >= STARVED_MS.0;
@@ -110,7 +113,14 @@ impl World {
             self.catch_up()?;
             self.wait(DEADLINE_MS)?;
         }
-        self.stay_calm(self.plan.calm_ms)?;
+        match self.plan.fault {
+            // These faults have lasted for the calm time.
+            Some(Fault::Slow(Slow::AllLinks | Slow::AllDisks)) => self.stay_calm(LOADED_MS)?,
+            _ => self.stay_calm(self.plan.calm_ms)?,
+        }
+        if self.plan.fault.is_none() && !self.plan.is_starved {
+            self.check_no_downgrade(CALM)?;
+        }
         self.is_starving = false;
         self.clients.stops.set(true);
         self.wait(DEADLINE_MS + 500)?;
@@ -146,8 +156,18 @@ impl World {
         let interface = simulation
             .network
             .attach(machine, address(machine).ip(), false);
-        let producer = self.clients.at(interface).run(loaded, Some(self.plan.load));
-        simulation.scheduler.spawn(producer);
+        let (clients, load) = (self.clients.at(interface), self.plan.load);
+        let connections = match load {
+            Load::Crowd { connections } => connections,
+            _ => 1,
+        };
+        for place in 0..connections {
+            let producer = clients.clone().run(loaded, Some(load));
+            simulation.scheduler.spawn(async move {
+                tokio::time::sleep(Duration::from_millis(4 * place as u64)).await;
+                producer.await;
+            });
+        }
     }
 
     /// Starts all nodes, and waits until each has a leader and the entries applied so far.
@@ -218,6 +238,7 @@ impl World {
                 let sent = self.clients.sent.borrow();
                 rules::check_leader_works(&sent, settled_ms, self.voters.leader)
             }
+            Fault::Slow(fault) => self.slow_down(fault),
             Fault::StuckDisks => self.stall_disks(&followers),
             Fault::StuckLeaderDisk => {
                 self.voters.nodes[followers[0]].take_down(Ending::Crash, u64::MAX);
@@ -267,8 +288,8 @@ impl World {
         let elections = self.term() - term;
         require(elections == 1, FAILOVER, format!("{elections} elections"))?;
         match self.plan.load {
-            Load::Steady => rules::check_failover(&self.clients.sent.borrow(), leader),
             Load::Flood { .. } | Load::Large => Ok(()),
+            _ => rules::check_failover(&self.clients.sent.borrow(), leader),
         }
     }
 }

@@ -1,0 +1,250 @@
+//! The faults with which every node still responds, and the share of the sends that must pass.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use quorumlog_broker::handlers::status::health::{GroupReport, State};
+
+use super::super::clients::{Answer, Sent};
+use super::super::plan::{Load, Slow};
+use super::super::rules::{EQUALLY_SLOW, SHEDDING, SLOW_NODE, check_share, is_acknowledged};
+use super::{DEADLINE_MS, DISK_MS, PACKET_BYTES_MAX, SERVES, World};
+use crate::check::verdict::{Verdict, Violation, require};
+use crate::driver::Driver;
+use crate::host::simulation::Ending;
+use crate::host::tcp::{Machine, Zones};
+use crate::member::NODES;
+
+/// The time after a fault from which the sends count, and the shortest time for which they count.
+const SETTLED_MS: u64 = 10_000;
+const COUNTED_MS: u64 = 6000;
+/// A lossy link delivers no large packet for the first of these times in each period of the second.
+const STALLED_MS: (u64, u64) = (200, 700);
+const SLOW_DISK: Duration = Duration::from_millis(400);
+/// The size of a bystander's message in the log, times the bystanders' sends in one millisecond.
+const BYSTANDERS_BYTES_PER_MS: usize = 90;
+
+/// One direction of a link.
+type Path = (Machine, Machine);
+
+impl World {
+    /// Plays a fault, checks the sends, and repairs the fault.
+    pub(super) fn slow_down(&mut self, fault: Slow) -> Verdict {
+        let (leader, [first, second]) = (self.voters.leader, self.followers());
+        match fault {
+            Slow::LeaderLinks { is_transferred } => {
+                let paths = [(leader, first), (leader, second)];
+                if is_transferred {
+                    self.transfer_through(&paths)?;
+                }
+                let counted = self.hold(&paths, COUNTED_MS)?;
+                self.check_others_pass(leader, counted)?;
+                // The sends of the old leader's bystander may pass.
+                let status = self.status(first)?;
+                require(
+                    !blames(&status, first) && !blames(&status, second),
+                    SLOW_NODE,
+                    status.health.summary,
+                )?;
+            }
+            Slow::FollowerLink | Slow::FollowerDisk => {
+                let has_slow_disk = fault == Slow::FollowerDisk;
+                if has_slow_disk {
+                    self.voters.nodes[second]
+                        .disk
+                        .set_pace(SLOW_DISK, SLOW_DISK);
+                }
+                let paths = [(leader, second)];
+                let counted = self.hold(&paths[usize::from(has_slow_disk)..], COUNTED_MS)?;
+                self.check_others_pass(second, counted)?;
+                let status = self.status(leader)?;
+                let is_named = blames(&status, second) && !blames(&status, first);
+                require(
+                    is_named && !blames(&status, leader),
+                    SLOW_NODE,
+                    status.health.summary,
+                )?;
+            }
+            Slow::LastLink => {
+                self.voters.nodes[second].take_down(Ending::Crash, u64::MAX);
+                let counted = self.hold(&[(leader, first)], 3 * COUNTED_MS)?;
+                self.check_capacity_passes(counted, 30)?;
+                let status = self.status(leader)?;
+                require(
+                    status.health.state != State::Healthy,
+                    SLOW_NODE,
+                    status.health.summary,
+                )?;
+            }
+            Slow::AllLinks | Slow::AllDisks => self.slow_all_down(fault == Slow::AllDisks)?,
+            Slow::Distance => self.move_apart()?,
+        }
+        self.repair();
+        // The replicas and the write streams work off their backlogs.
+        self.wait(5000)
+    }
+
+    /// Returns the rate of a bad link, which carries less than half of the load.
+    fn narrow_bytes_per_ms(&self) -> usize {
+        match self.plan.load {
+            Load::Light => 150,
+            _ => 900,
+        }
+    }
+
+    /// Runs the group for `ms` while the `paths` are bad.
+    fn impair(&mut self, paths: &[Path], ms: u64) -> Verdict {
+        let network = self.voters.simulation.network.clone();
+        let end_ms = self.now_ms() + ms;
+        while self.now_ms() < end_ms {
+            let stalls = self.plan.is_lossy && self.now_ms() % STALLED_MS.1 < STALLED_MS.0;
+            for &(from, to) in paths {
+                network.set_bandwidth(from, to, Some(self.narrow_bytes_per_ms()));
+                network.set_black_hole(from, to, stalls.then_some(PACKET_BYTES_MAX));
+            }
+            self.wait(10)?;
+        }
+        for &(from, to) in paths {
+            network.set_black_hole(from, to, None);
+        }
+        Ok(())
+    }
+
+    /// Keeps a fault until the sends of `counted_ms` have ended, and returns that period.
+    fn hold(&mut self, paths: &[Path], counted_ms: u64) -> Result<Range<u64>, Violation> {
+        let from_ms = self.now_ms() + SETTLED_MS;
+        self.impair(paths, SETTLED_MS + counted_ms + DEADLINE_MS)?;
+        Ok(from_ms..from_ms + counted_ms)
+    }
+
+    fn repair(&mut self) {
+        let network = &self.voters.simulation.network;
+        all_paths().for_each(|(from, to)| network.set_bandwidth(from, to, None));
+        for node in &self.voters.nodes {
+            node.disk
+                .set_pace(Duration::ZERO, Duration::from_millis(DISK_MS));
+        }
+        self.voters.heal();
+    }
+
+    /// Asks for a transfer before the leader gives way by itself.
+    fn transfer_through(&mut self, paths: &[Path]) -> Verdict {
+        let (leader, [successor, _]) = (self.voters.leader, self.followers());
+        self.impair(paths, 1500)?;
+        let is_elected = self.ask(self.clients.clone().elect(leader, successor))?;
+        require(
+            is_elected && self.voters.leader != leader,
+            SLOW_NODE,
+            "the transfer has failed",
+        )
+    }
+
+    fn slow_all_down(&mut self, has_slow_disks: bool) -> Verdict {
+        let counted_ms = self.plan.calm_ms.max(3 * COUNTED_MS);
+        let (leader, term) = (self.voters.leader, self.term());
+        if has_slow_disks {
+            for node in &self.voters.nodes {
+                node.disk.set_pace(SLOW_DISK / 2, SLOW_DISK);
+            }
+            let counted = self.hold(&[], counted_ms)?;
+            self.check_others_pass(NODES, counted)?;
+            self.check_no_downgrade(EQUALLY_SLOW)?;
+            return require(
+                self.term() == term,
+                EQUALLY_SLOW,
+                "the leader has given way",
+            );
+        }
+        // A preferred leader must not take the leadership back after it has given way.
+        let is_set = self.ask(self.clients.clone().prefer(leader))?;
+        require(is_set, SERVES, "the preferred leader was not set")?;
+        let before = self.counts.get("leader_changes");
+        let counted = self.hold(&all_paths().collect::<Vec<_>>(), counted_ms)?;
+        let changes = self.counts.get("leader_changes") - before;
+        require(
+            changes < NODES as u64,
+            EQUALLY_SLOW,
+            format!("{changes} elections"),
+        )?;
+        self.check_capacity_passes(counted, 60)
+    }
+
+    fn move_apart(&mut self) -> Verdict {
+        let delay_ms = 10 * self.plan.zones.delay_ms;
+        let zones = Zones {
+            delay_ms,
+            ..self.plan.zones
+        };
+        self.voters.simulation.network.set_zones(Some(zones));
+        self.stay_calm(SETTLED_MS)?;
+        let leader = self.voters.nodes[self.voters.leader].running();
+        let measured = leader
+            .expect("all nodes run")
+            .group
+            .connectivity()
+            .majority_round_trip();
+        let has_risen = measured >= Duration::from_millis(2 * delay_ms);
+        require(
+            has_risen,
+            SLOW_NODE,
+            format!("the round trip is {measured:?}"),
+        )
+    }
+
+    fn status(&mut self, node: Machine) -> Result<GroupReport, Violation> {
+        let status = self.ask(self.clients.clone().status(node))?;
+        require(status.is_some(), SERVES, format!("n{node} has no status"))?;
+        Ok(status.expect("checked above"))
+    }
+
+    pub(super) fn check_no_downgrade(&mut self, invariant: &str) -> Verdict {
+        let status = self.status(self.voters.leader)?;
+        let mut changes = status.reports().flat_map(|report| &report.in_sync_changes);
+        let downgrade = changes.find(|change| change.contains("(slow)"));
+        require(downgrade.is_none(), invariant, format!("{downgrade:?}"))
+    }
+
+    fn check_others_pass(&self, faulty: Machine, counted: Range<u64>) -> Verdict {
+        let sent = self.clients.sent.borrow();
+        let counts = |sent: &&Sent| sent.node != faulty && counted.contains(&sent.begun_ms);
+        check_share(SLOW_NODE, sent.iter().filter(counts), 95, is_acknowledged)
+    }
+
+    /// Checks that `percent` of a bad link's rate passes, and half of that in every six seconds.
+    fn check_capacity_passes(&self, counted: Range<u64>, percent: usize) -> Verdict {
+        let sent = self.clients.sent.borrow();
+        let message_bytes = if self.plan.load == Load::Light {
+            4 << 10
+        } else {
+            8 << 10
+        };
+        let check = |period: Range<u64>, percent: usize| {
+            let passed = sent.iter().filter(|sent| {
+                !sent.is_bystander && is_acknowledged(sent) && period.contains(&sent.begun_ms)
+            });
+            let rate = passed.count() * message_bytes / (period.end - period.start) as usize;
+            let capacity = self.narrow_bytes_per_ms() - BYSTANDERS_BYTES_PER_MS;
+            let evidence = format!("{rate} of {capacity} kB/s have passed in {period:?} ms");
+            require(100 * rate >= percent * capacity, SHEDDING, evidence)
+        };
+        check(counted.clone(), percent)?;
+        for from_ms in (counted.start..=counted.end - COUNTED_MS).step_by(1000) {
+            check(from_ms..from_ms + COUNTED_MS, percent / 2)?;
+        }
+        let sends = sent.iter().filter(|sent| counted.contains(&sent.begun_ms));
+        check_share(SHEDDING, sends, 90, |sent| {
+            !matches!(sent.answer, Answer::Unknown)
+        })
+    }
+}
+
+fn all_paths() -> impl Iterator<Item = Path> {
+    let pairs = (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to)));
+    pairs.filter(|(from, to)| from != to)
+}
+
+/// Returns whether a finding of `status` names `node`. The first clause only names the leader.
+fn blames(status: &GroupReport, node: Machine) -> bool {
+    let mut findings = status.health.reasons.iter().skip(1);
+    findings.any(|finding| finding.text.contains(&format!("n{node}")))
+}
