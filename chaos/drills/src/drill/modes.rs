@@ -36,6 +36,12 @@ const LAG_MIB: usize = 12;
 /// The topic for that data.
 const BALLAST: &str = "ballast";
 const BALLAST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A slow replica is paused for the first time, and then runs for the second. Its leader needs
+/// three seconds to notice that, so the fault lasts for longer than the others.
+const SLOW_CYCLE: [Duration; 2] = [Duration::from_millis(450), Duration::from_millis(50)];
+const SLOW_CYCLES: usize = 14;
+/// The time after which a leader has forgotten the speed of a dead replica.
+const DEAD_AFTER: Duration = Duration::from_millis(2500);
 
 /// The behaviour of one mode under one fault, as text for the report.
 #[derive(Default)]
@@ -100,11 +106,16 @@ async fn drill_fault(
     let leader = rig.wait_in_sync().await?;
     let followers = Vec::from_iter((0..mode.brokers).filter(|at| *at != leader));
     let (first, start) = (followers[0], Instant::now());
+    let slow = match mode.layout {
+        Layout::MasterSlave => &followers[..],
+        _ => &followers[..1],
+    };
     match fault {
         Fault::KillOne => rig.brokers.kill(first),
         Fault::KillTwo => rig.kill(&followers),
         Fault::PauseOne => rig.brokers[first].signal(Signal::STOP)?,
         Fault::FallBehind => fall_behind(rig, leader, first).await?,
+        Fault::SlowDown => slow_down(rig, slow).await?,
         Fault::KillLeader => {
             rig.brokers.kill(leader);
             if mode.layout == Layout::MasterSlave {
@@ -112,10 +123,17 @@ async fn drill_fault(
             }
         }
     }
-    sleep(FAULT_DURATION.mul_f64(rig.speed().slowdown().min(EXTENSION_MAX))).await;
+    if fault != Fault::SlowDown {
+        sleep(FAULT_DURATION.mul_f64(rig.speed().slowdown().min(EXTENSION_MAX))).await;
+    }
     let sends = rig.application.sends_since(start);
     let outage = outage(&sends, start, Instant::now());
     rig.brokers[first].signal(Signal::CONT)?;
+    if fault == Fault::SlowDown {
+        // A replica that was removed for slowness returns after 30 s, or after its restart.
+        rig.kill(slow);
+        sleep(DEAD_AFTER).await;
+    }
     rig.repair().await?;
     let may_lose = mode.may_lose && fault == Fault::KillLeader;
     let (data, verdict) = check_data(&rig.audit().await?, may_lose, rig.speed());
@@ -126,6 +144,19 @@ async fn drill_fault(
         verdict,
         ..FaultReport::default()
     })
+}
+
+/// Lets the `replicas` respond, but store each entry late. That needs no privileges.
+async fn slow_down(rig: &Rig, replicas: &[usize]) -> Result<(), ClusterError> {
+    for _ in 0..SLOW_CYCLES {
+        for (signal, time) in [Signal::STOP, Signal::CONT].into_iter().zip(SLOW_CYCLE) {
+            replicas
+                .iter()
+                .try_for_each(|at| rig.brokers[*at].signal(signal))?;
+            sleep(time).await;
+        }
+    }
+    Ok(())
 }
 
 /// Pauses `replica` while the leader stores [`LAG_MIB`] of messages.

@@ -70,6 +70,8 @@ pub(super) enum Fault {
     KillTwo,
     PauseOne,
     FallBehind,
+    /// One follower of a group, or every slave, runs only for short moments.
+    SlowDown,
     KillLeader,
 }
 
@@ -90,6 +92,10 @@ impl Mode {
             (Fault::KillTwo, "two replicas killed"),
             (Fault::PauseOne, "one replica paused"),
             (Fault::FallBehind, "one replica lagging"),
+            match self.layout {
+                MasterSlave => (Fault::SlowDown, "slaves slow"),
+                _ => (Fault::SlowDown, "one replica slow"),
+            },
             (Fault::KillLeader, "leader killed"),
         ];
         all.into_iter()
