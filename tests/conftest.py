@@ -34,6 +34,14 @@ def pytest_addoption(parser):
     option("--older", type=path, help="the program of the previous release")
     option("--set", action="append", default=[], metavar="KEY=VALUE", help="a key of every node")
     option("--link", action="append", default=[], metavar="KEY=VALUE", help="a key between zones")
+    option("--table", type=path, help="a Markdown file that receives the rows of the fault matrix")
+    option(
+        "--baseline",
+        type=path,
+        action="append",
+        default=[],
+        help="such a file of another program, whose shares the fault matrix must reach",
+    )
     option("--clients", type=names, metavar="A,B", help="replaces the clients of a fault suite")
     option("--steps", type=names, metavar="A,B", help="replaces the steps of a fault suite")
     option("--rounds", type=int, help="replaces the number of kills or other repetitions")

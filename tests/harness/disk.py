@@ -32,6 +32,10 @@ def evict(path):
 class Disk(contextlib.ExitStack):
     """A volume that has no delays until `throttle`. End its users before leaving the context."""
 
+    def __init__(self, latency_us=LATENCY_US):
+        super().__init__()
+        self.latency_us = latency_us
+
     def mount(self, home, saved_image=None):
         """Mounts an empty file system, or a copy of a saved image, at `self.path`."""
         self.attach(home, saved_image)
@@ -74,7 +78,7 @@ class Disk(contextlib.ExitStack):
                 "32G",
             )
         # In its own session, the model survives Ctrl-C and can serve the unmount.
-        command = [model, fuse, self.image, IOPS, BYTES_PER_SECOND, LATENCY_US]
+        command = [model, fuse, self.image, IOPS, BYTES_PER_SECOND, self.latency_us]
         self.callback(Server(command, work / "log", nice=-10).start().kill)
         self.control = patiently(lambda: os.open(fuse / "control", os.O_RDWR), 10)
         self.callback(run, "umount", "--lazy", fuse)

@@ -50,6 +50,11 @@ def dledger(name, machines, number):
     )
 
 
+def controller(_name, machines, _number):
+    peers = ";".join(f"{peer.ip}:{peer.ports.peer}" for peer in machines)
+    return dict(enableControllerMode=True, controllerAddr=peers)
+
+
 def master_slave(_name, machines, number):
     role = "SLAVE" if number else "SYNC_MASTER"
     return dict(brokerId=number, brokerRole=role, haListenPort=machines[number].ports.ha)

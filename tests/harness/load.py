@@ -23,6 +23,8 @@ from .ledger import ACKNOWLEDGED, REFUSED, UNKNOWN
 
 # The longest wait for the responses at the end of a load.
 DRAIN_SECONDS = 10
+# The default `sendMsgTimeout` of RocketMQ's clients.
+CLIENT_TIMEOUT = 3
 # A number identifies a send. It is the request's `opaque`, and the start of the body. All numbers
 # have the same length, so a number can replace the placeholder in an encoded frame.
 PLACEHOLDER = 1_000_000_000
@@ -42,12 +44,14 @@ class Producer:
 
     With `gap`, which returns the seconds between two sends, it does not wait for responses.
     Otherwise, it keeps `in_flight` sends in flight, and waits `pause` seconds after a response.
+    The first send is due after `delay` seconds.
     """
 
-    def __init__(self, address, topic, size, gap=None, in_flight=1, pause=0):
+    def __init__(self, address, topic, size, gap=None, in_flight=1, pause=0, delay=0):
         self.gap = gap
         self.in_flight = math.inf if gap else in_flight
         self.pause = pause
+        self.delay = delay
         body = (b"%d" % PLACEHOLDER + os.urandom(size))[:size]
         fields = admin.send_fields(topic, UNIQ_KEY=f"{PLACEHOLDER:032}")
         frame = admin.request(admin.SEND, body, opaque=PLACEHOLDER, **fields)
@@ -68,7 +72,7 @@ class Producer:
     def start_sends(self):
         """Starts the sends that are due. Returns the time at which the next send is due."""
         now = time.monotonic()
-        self.next_send = self.next_send or now
+        self.next_send = self.next_send or now + self.delay
         while len(self.pending) < self.in_flight:
             if self.next_send > now:
                 return self.next_send

@@ -7,8 +7,14 @@
 // no limit. The packet then travels for DELAY_US, plus or minus JITTER_US. Jitter does not reorder
 // the packets between two hosts.
 //
-// The relay prints `ready` when the devices exist. For each byte of its input, it prints its worst
-// lateness in seconds and the number of dropped packets. It exits at the end of its input.
+// The relay prints `ready` when the devices exist. For each line of its input, it prints its worst
+// lateness in seconds and the number of dropped packets. It exits at the end of its input. A line
+// that is not empty replaces the fault of the path between two hosts, which are counted from 0:
+//
+//   SENDER RECEIVER EXTRA_DELAY_US MBIT QUEUE_BYTES LOSS FULL_PACKET_LOSS
+//
+// The path's MBIT and QUEUE_BYTES are a second limit after the card. LOSS is the probability that a
+// packet is lost. FULL_PACKET_LOSS is scaled by the size of a packet, as bit errors are.
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <err.h>
@@ -19,6 +25,7 @@
 #include <netinet/ip.h>
 #include <poll.h>
 #include <sched.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -37,23 +44,31 @@ struct packet {
     char bytes[];
 };
 
+// A transmitter with a drop-tail queue. A rate of 0 means no limit.
+struct bottleneck {
+    double bytes_per_second, queue_bytes;
+    // The time at which the queue will be empty.
+    double busy_until;
+};
+
 // The packets from one host to another. Only the first packet can be delivered.
 struct path {
     struct packet *first, *last;
+    struct bottleneck bottleneck;
+    double extra_delay, loss, full_packet_loss;
 };
 
 static struct host {
     int device;
     in_addr_t ip;
-    // The time at which the card will have transmitted its queue.
-    double busy_until;
+    struct bottleneck card;
     // The outgoing paths, by the index of the receiver.
     struct path paths[HOSTS_MAX];
 } hosts[HOSTS_MAX];
 static int host_count;
 
 // All times are in seconds.
-static double delay, jitter, bytes_per_second, queue_bytes;
+static double delay, jitter;
 static double worst_lateness;
 static long drops;
 
@@ -93,23 +108,38 @@ static struct path *route(struct host *sender, const char *bytes, size_t size) {
     return NULL;
 }
 
-// Appends a packet to a path, or drops the packet if the sender's queue is full.
+// Advances `time` from a packet's arrival to its departure. Returns false if the queue is full.
+static bool pass(struct bottleneck *bottleneck, double *time, size_t size) {
+    if (bottleneck->bytes_per_second == 0) {
+        return true;
+    }
+    double wait = fmax(bottleneck->busy_until - *time, 0);
+    if (wait * bottleneck->bytes_per_second > bottleneck->queue_bytes) {
+        return false;
+    }
+    *time += wait + size / bottleneck->bytes_per_second;
+    bottleneck->busy_until = *time;
+    return true;
+}
+
+static bool is_lost(const struct path *path, size_t size) {
+    return drand48() < path->loss || drand48() < path->full_packet_loss * size / MTU;
+}
+
+// Appends a packet to a path, unless a queue is full or the packet is lost.
 static void transmit(struct host *sender, struct path *path, const char *bytes, size_t size) {
     double sent = now();
-    if (bytes_per_second > 0) {
-        double wait = fmax(sender->busy_until - sent, 0);
-        if (wait * bytes_per_second > queue_bytes) {
-            drops++;
-            return;
-        }
-        sent += wait + size / bytes_per_second;
-        sender->busy_until = sent;
+    if (!pass(&sender->card, &sent, size) || !pass(&path->bottleneck, &sent, size) ||
+        is_lost(path, size)) {
+        drops++;
+        return;
     }
     struct packet *packet = malloc(sizeof *packet + size);
     if (!packet) {
         err(1, "cannot store a packet");
     }
-    *packet = (struct packet){.due = sent + delay + jitter * (2 * drand48() - 1), .size = size};
+    double travel = delay + path->extra_delay + jitter * (2 * drand48() - 1);
+    *packet = (struct packet){.due = sent + travel, .size = size};
     memcpy(packet->bytes, bytes, size);
     if (path->first) {
         path->last->next = packet;
@@ -147,6 +177,23 @@ static double deliver(struct path *path, const struct host *receiver) {
     return path->first ? path->first->due : INFINITY;
 }
 
+// Applies a line of the input.
+static void set_fault(const char *line) {
+    int sender, receiver;
+    double delay_us, mbit, queue_bytes, loss, full_packet_loss;
+    int fields = sscanf(line, "%d %d %lf %lf %lf %lf %lf", &sender, &receiver, &delay_us, &mbit,
+                        &queue_bytes, &loss, &full_packet_loss);
+    if (fields != 7 || sender < 0 || sender >= host_count || receiver < 0 ||
+        receiver >= host_count) {
+        errx(2, "invalid fault: %s", line);
+    }
+    struct path *path = &hosts[sender].paths[receiver];
+    path->extra_delay = delay_us / 1e6;
+    path->bottleneck = (struct bottleneck){mbit * 1e6 / 8, queue_bytes};
+    path->loss = loss;
+    path->full_packet_loss = full_packet_loss;
+}
+
 static void relay(void) {
     struct pollfd inputs[HOSTS_MAX + 1];
     for (int host = 0; host < host_count; host++) {
@@ -173,9 +220,13 @@ static void relay(void) {
         }
         worst_lateness = fmax(worst_lateness, now() - wake);
         if (control->revents) {
-            char byte;
-            if (read(STDIN_FILENO, &byte, 1) != 1) {
+            // The caller awaits each response, so no second line can hide in the buffer of stdin.
+            char line[256];
+            if (!fgets(line, sizeof line, stdin)) {
                 return;
+            }
+            if (line[0] != '\n') {
+                set_fault(line);
             }
             dprintf(STDOUT_FILENO, "%f %ld\n", worst_lateness, drops);
         }
@@ -189,12 +240,11 @@ int main(int argc, char **argv) {
     }
     delay = atof(argv[1]) / 1e6;
     jitter = atof(argv[2]) / 1e6;
-    bytes_per_second = atof(argv[3]) * 1e6 / 8;
-    queue_bytes = atof(argv[4]);
     for (int host = 0; host < host_count; host++) {
         char **words = &argv[FIRST_HOST_ARGUMENT + 2 * host];
         hosts[host].device = create_device(words[0]);
         hosts[host].ip = inet_addr(words[1]);
+        hosts[host].card = (struct bottleneck){atof(argv[3]) * 1e6 / 8, atof(argv[4])};
     }
     // A real network does not wait for the CPU of the nodes.
     if (sched_setscheduler(0, SCHED_FIFO, &(struct sched_param){.sched_priority = 1}) != 0) {

@@ -17,7 +17,7 @@ import pytest
 from harness import admin
 from harness.groups import NO_DISK_LIMITS
 from harness.ledger import expect_none
-from harness.load import Producer, describe, latency, number_of, sending
+from harness.load import CLIENT_TIMEOUT, Producer, describe, latency, number_of, sending
 from harness.processes import run
 from harness.waiting import matches, patiently
 from harness.zones import Link, Zones
@@ -25,8 +25,6 @@ from harness.zones import Link, Zones
 TOPIC = "orders"
 SMALL = 100
 KIB = 1024
-# The default `sendMsgTimeout` of RocketMQ's clients.
-CLIENT_TIMEOUT = 3
 
 
 @pytest.fixture
