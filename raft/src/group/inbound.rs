@@ -78,6 +78,13 @@ impl RaftInbound {
     /// Runs this node's checks of an append request, and records the contact with its leader.
     fn admit_append(&self, request: &AppendEntriesRequest) -> Result<(), InboundError> {
         self.check_master(request)?;
+        let leader = &request.vote.leader_id;
+        if self
+            .connectivity
+            .has_resigned(leader.voted_for, leader.term)
+        {
+            return Err(InboundError::LeaderResigned);
+        }
         self.lost_data.check_append(request)?;
         self.disk_space.check_append(request)?;
         self.leader_contact.record(request);

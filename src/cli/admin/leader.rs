@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use quorumlog_broker::client::Request;
 use quorumlog_broker::handlers::placement::rules::{Obstacle, better_leaders, can_lead};
-use quorumlog_broker::handlers::status::health::{GroupReport, NodeReport};
+use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
 use quorumlog_config::node_id;
 use quorumlog_protocol::codes::request;
 use quorumlog_raft::{NodeId, NodeName};
@@ -83,6 +83,10 @@ fn successor(
         Some(node) => ids([&member(group, node)?.name]),
         None => better_leaders(own, true, &ids(&leader.preferred_leaders), &voters),
     };
+    let has_slow_link = |member: &Member| {
+        let mut replicas = leader.replicas.iter();
+        replicas.any(|replica| replica.name == member.name && replica.has_slow_link)
+    };
     let mut obstacles = String::new();
     for id in candidates {
         let Ok(member) = member(group, &NodeName(id).to_string()) else {
@@ -91,6 +95,12 @@ fn successor(
         match can_lead(member, leader, &group.members) {
             // An operator may accept these. The leader still checks that the node could commit.
             Err(Obstacle::MissingLink | Obstacle::DiskFull) if named.is_some() => return Ok(id),
+            // The leader's own links can cause these. It then resigns instead.
+            Err(Obstacle::Unreachable | Obstacle::Behind | Obstacle::MissingLink)
+                if has_slow_link(member) =>
+            {
+                return Ok(id);
+            }
             Err(obstacle) if id != own => obstacles += &format!("; {} {obstacle}", member.label),
             _ => return Ok(id),
         }

@@ -6,6 +6,9 @@ use quorumlog_sim::host::tcp::Zones;
 use super::*;
 
 const BODY_BYTES: usize = 16 << 10;
+/// The keys of the deployment guide for a round trip of 200 ms.
+const DISTANT_TIMERS: &str =
+    "raftHeartbeatInterval=400\nraftElectionTimeoutMin=1200\nraftElectionTimeoutMax=2400\n";
 
 pub(super) fn wide_zones(round_trip_ms: u64) -> Zones {
     Zones {
@@ -18,7 +21,11 @@ pub(super) fn wide_zones(round_trip_ms: u64) -> Zones {
 }
 
 pub(super) fn start_in(zones: Zones) -> Testbed {
-    let mut group = start("");
+    let mut group = start(if zones.delay_ms > 60 {
+        DISTANT_TIMERS
+    } else {
+        ""
+    });
     let network = group.network();
     network.set_zones(Some(zones));
     // The sockets buffer what the link carries in half a second.
@@ -26,7 +33,7 @@ pub(super) fn start_in(zones: Zones) -> Testbed {
         bytes: zones.bytes_per_ms * 500,
         short_write_percent: 0,
     });
-    // A connection keeps its shortest round trip.
+    // A connection needs some seconds to notice a longer round trip.
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         network.reset(one, other);
     }
@@ -117,8 +124,13 @@ fn a_send_that_shares_its_batch_with_an_expired_send_is_repeated() {
     assert!(early.refused > 0, "no batch has expired: {early:?}");
 }
 
-/// Starts a producer that keeps 8 MiB of pending messages in flight.
-fn flood(group: &mut Testbed, rounds: usize, property: (&'static str, &'static str)) -> Running {
+/// Starts a producer that keeps `bytes` of pending messages in flight.
+fn flood(
+    group: &mut Testbed,
+    bytes: usize,
+    rounds: usize,
+    property: (&'static str, &'static str),
+) -> Running {
     spawn(group, LEADER, async move |client: &Client| {
         let message = Message::new("t", 0, "key", vec![0; BODY_BYTES]);
         let request = send_request(&message.with_property(property.0, property.1));
@@ -127,7 +139,7 @@ fn flood(group: &mut Testbed, rounds: usize, property: (&'static str, &'static s
                 client.request(request.clone()).await;
             }
         };
-        join_all((0..(8 << 20) / BODY_BYTES).map(repeat)).await;
+        join_all((0..bytes / BODY_BYTES).map(repeat)).await;
     })
 }
 
@@ -151,15 +163,21 @@ const PENDING: [(&str, &str); 2] = [("TIMER_DELAY_SEC", "1"), ("DELAY", "1")];
 #[test]
 #[ignore = "is a long simulation"]
 fn due_messages_are_delivered_as_fast_as_they_were_accepted() {
-    for (property, rounds) in PENDING.into_iter().flat_map(|each| [(each, 3), (each, 10)]) {
-        let mut group = start_in(wide_zones(50));
-        let count = rounds * (8 << 20) / BODY_BYTES;
-        let sends = flood(&mut group, rounds, property);
+    let cases = |each| [(each, 8, 3, 50), (each, 8, 10, 50)];
+    let distant = [("TIMER_DELAY_SEC", "10"), ("DELAY", "3")].map(|each| (each, 2, 20, 200));
+    for (property, mib, rounds, round_trip_ms) in PENDING.into_iter().flat_map(cases).chain(distant)
+    {
+        let mut group = start_in(wide_zones(round_trip_ms));
+        let count = rounds * (mib << 20) / BODY_BYTES;
+        let sends = flood(&mut group, mib << 20, rounds, property);
         let delivered = deliveries(&mut group, count);
         let sends = group.join(&sends);
         assert_eq!(sends.acknowledged, count, "{sends:?}");
         let [first, last] = group.join(&delivered);
         let (accepted_ms, delivered_ms) = (sends.duration_ms, (last - first).as_millis());
+        println!(
+            "{round_trip_ms} ms: accepted in {accepted_ms} ms, delivered in {delivered_ms} ms"
+        );
         assert!(
             delivered_ms <= accepted_ms * 11 / 10,
             "{count} of {property:?}: accepted in {accepted_ms} ms, delivered in {delivered_ms} ms"

@@ -16,8 +16,11 @@ const CAMPAIGN_STEP: Duration = Duration::from_millis(60);
 const TIMER_LEASES_MAX: u32 = 4;
 /// Number of leases for which a node that has truncated its log waits for an unresponsive voter.
 const UNRESPONSIVE_LEASES: u32 = 4;
-/// Number of leases for which a node does not campaign after it has resigned.
-pub(super) const PAUSED_LEASES: u32 = 8;
+/// Number of leases for which a witness does not campaign after it has resigned.
+const PAUSED_LEASES: u32 = 8;
+/// The same pause for a slow leader. It has only one attempt, and followers before 1.3.0 do not
+/// campaign until its queued entries have arrived.
+pub(super) const GIVING_WAY_LEASES: u32 = 16;
 /// The time for which a data voter has the mark of `slow_leader` after it has resigned.
 pub(super) const MARKED_FOR: Duration = Duration::from_secs(30 * 60);
 /// Number of leases for which a voter with a more recent log has precedence.
@@ -130,18 +133,24 @@ impl Facts {
         if self.since_start <= self.lease && !sabotage::on(Sabotage::NoRestartLease) {
             return Err(Objection::LeaseMayHold);
         }
-        if candidate.node == self.view.node && self.is_giving_way() {
+        if self.is_giving_way(candidate) {
             return Err(Objection::GaveWay);
         }
         self.check_restart(candidate)
     }
 
-    /// Applies the steps 3 and 4 of `slow_leader`. The timer of another voter expires within two
-    /// leases.
-    fn is_giving_way(&self) -> bool {
-        let is_paused = self.since_resignation < self.lease * PAUSED_LEASES;
-        let is_early = self.since_contact < 2 * self.lease + CAMPAIGN_STEP;
-        !self.is_witness && self.since_resignation < MARKED_FOR && (is_paused || is_early)
+    /// Applies the steps 3 and 4 of `slow_leader`.
+    fn is_giving_way(&self, candidate: Candidate) -> bool {
+        if self.is_witness || self.since_resignation >= MARKED_FOR {
+            return false;
+        }
+        let is_paused = self.since_resignation < self.lease * GIVING_WAY_LEASES;
+        if candidate.node != self.view.node {
+            // Raft would reject this candidate too. Its timer would then wait for the longer log.
+            return is_paused && candidate.last < self.last;
+        }
+        // The timer of another voter expires within two leases.
+        is_paused || self.since_contact < 2 * self.lease + CAMPAIGN_STEP
     }
 
     /// Decides when this voter campaigns if no leader contacts it.

@@ -6,7 +6,9 @@
 //!    distinguish its own bad cable from bad links everywhere, so it *gives way* once.
 //! 2. It checks that a data voter which has not given way reaches a majority without it.
 //! 3. It resigns as a witness does, and pauses. A transfer would need its whole log to cross the
-//!    bad link. If no other voter wins, it campaigns again.
+//!    bad link. A follower that finds the resignation in its status drops the entries that are
+//!    still on their way, because they would renew its lease. If no other voter wins, the node
+//!    campaigns again.
 //! 4. For 30 minutes, its status has a mark. It does not give way again, campaigns later than the
 //!    other voters, and is no automatic successor. With equally bad links, n voters therefore change
 //!    their leader at most n - 1 times. The mark is not replicated, and ends with the process.
@@ -21,7 +23,7 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::observer::Observer;
-use super::rules::PAUSED_LEASES;
+use super::rules::GIVING_WAY_LEASES;
 use crate::group::leadership::connectivity::Connectivity;
 use crate::group::leadership::monitor::Monitor;
 use crate::group::leadership::slowness::{SUPPORTED_RATE, needs_slow_link};
@@ -61,15 +63,20 @@ impl SlowLeader {
         use TransferError::{Behind, NotElected, Unavailable};
         let view = self.view();
         let congested = followers(&view).filter(|voter| self.connectivity.is_congested(*voter));
-        let is_slow = view.voters.len() - congested.count() <= view.voters.len() / 2
-            && self.monitor.speeds.borrow().output < SUPPORTED_RATE;
-        let applies = matches!(error, Behind(_) | NotElected | Unavailable);
-        if !(applies && is_slow && self.give_way(&view).await) {
+        let congested = congested.count();
+        let is_explained = match error {
+            // The failed transfer has already interrupted the writes.
+            NotElected => congested > 0,
+            Behind(_) | Unavailable => view.voters.len() - congested <= view.voters.len() / 2,
+            _ => false,
+        };
+        let is_flooded = self.monitor.speeds.borrow().output >= SUPPORTED_RATE;
+        if !is_explained || is_flooded || !self.give_way(&view).await {
             return Err(error);
         }
         let mut views = self.connectivity.view.clone();
         let elected = views.wait_for(|next| next.leader.is_some_and(|leader| leader != next.node));
-        let pause = PAUSED_LEASES * self.connectivity.config.timers.election_max;
+        let pause = GIVING_WAY_LEASES * self.connectivity.config.timers.election_max;
         let elected = timeout(pause, elected).await;
         let leader = elected.ok().and_then(|next| next.ok()?.leader);
         leader.ok_or(NotElected)

@@ -227,6 +227,15 @@ impl Connectivity {
         status.is_some_and(|status| status.slowness.has_given_way)
     }
 
+    /// Returns whether `leader` has reported that it gave way, and has left `term`.
+    pub(crate) fn has_resigned(&self, leader: NodeId, term: u64) -> bool {
+        let link = self.links.get(leader);
+        let status = link.and_then(|link| link.recent_status(STATUS_AGE_MAX));
+        status.is_some_and(|status| {
+            status.slowness.has_given_way && status.voted.is_some_and(|(voted, _)| voted > term)
+        })
+    }
+
     /// Returns the start of this node's connection to `peer`, if it has one. The peer cannot have
     /// restarted while the value stays the same.
     pub fn connected_at(&self, peer: NodeId) -> Option<Instant> {

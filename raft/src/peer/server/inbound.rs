@@ -30,6 +30,8 @@ pub(crate) enum InboundError {
     DiskFull(NodeName),
     #[error("this node is configured as a voter, and has missed a promotion")]
     MissedPromotion,
+    #[error("the sender has resigned since it sent this request")]
+    LeaderResigned,
     #[error("this slave is comparing its log with the master's")]
     Comparing,
     #[error("this node is not running as a master or a slave")]

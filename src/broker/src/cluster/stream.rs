@@ -145,7 +145,11 @@ impl Slot {
             outcome_bytes: 0,
             ..self.holds
         };
-        (self.holds.bytes, self.holds.command_bytes) = (0, 0);
+        (
+            self.holds.bytes,
+            self.holds.command_bytes,
+            self.holds.light_bytes,
+        ) = (0, 0, 0);
         lanes.release(self.client, ended);
         self.write.take()
     }
@@ -280,7 +284,7 @@ impl OpenWrite {
             },
             bytes,
             command_bytes,
-            burst_bytes: 0,
+            ..Usage::default()
         }
     }
 }
@@ -325,14 +329,22 @@ impl State {
                 },
             });
             self.path.last_send = demand.is_send.then_some(now).or(self.path.last_send);
+            let holds = Usage {
+                light_bytes: if demand.is_light() {
+                    demand.needs.bytes
+                } else {
+                    0
+                },
+                ..demand.needs
+            };
             self.window.push_back(Slot {
                 client: write.request.caller.address,
                 write: Some(write),
-                holds: demand.needs,
+                holds,
                 numbered: now,
                 bytes_ahead: self.path.bytes_ahead(&demand, now),
             });
-            LaneDecision::Left(demand.needs)
+            LaneDecision::Left(holds)
         })
     }
 

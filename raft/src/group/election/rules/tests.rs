@@ -177,8 +177,8 @@ fn a_candidate_yields_in_only_one_round() {
 #[test]
 fn a_voter_that_has_given_way_pauses_and_then_campaigns_last() {
     for (resigned_ms, contact_ms, expected) in [
-        (2399, 9000, Err(GaveWay)),
-        (2400, 9000, Ok(OnTimeout)),
+        (4799, 9000, Err(GaveWay)),
+        (4800, 9000, Ok(OnTimeout)),
         (60_000, 659, Err(GaveWay)),
         (60_000, 660, Ok(OnTimeout)),
         (1_800_000, 0, Ok(OnTimeout)),

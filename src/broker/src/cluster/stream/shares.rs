@@ -53,7 +53,7 @@ const QUEUE_TIME: Duration = Duration::from_millis(300);
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(600);
 const NARROW_IN_FLIGHT_MIN: usize = 128 << 10;
 /// A write without room is refused some time before its deadline, so that it cannot expire in
-/// flight. The time is a multiple of the measured latency, within these bounds.
+/// flight. During an overload, the time rises to a multiple of the measured latency.
 pub(super) const TRANSIT_TIME: Duration = Duration::from_millis(800);
 const TRANSIT_TIME_MAX: Duration = Duration::from_millis(2200);
 const TRANSIT_FACTOR: f64 = 2.0;
@@ -86,6 +86,8 @@ pub(super) struct Usage {
     pub bytes: usize,
     /// The part of `bytes` that belongs to other writes than sends.
     pub command_bytes: usize,
+    /// The part of `bytes` whose connections had little else in flight.
+    pub light_bytes: usize,
     /// Of a connection, the bytes of its commands since it last had none in flight and no write
     /// waiting.
     pub burst_bytes: usize,
@@ -106,6 +108,7 @@ impl Usage {
         self.outcome_bytes = operation(self.outcome_bytes, other.outcome_bytes);
         self.bytes = operation(self.bytes, other.bytes);
         self.command_bytes = operation(self.command_bytes, other.command_bytes);
+        self.light_bytes = operation(self.light_bytes, other.light_bytes);
     }
 }
 
@@ -265,7 +268,9 @@ impl Path {
 
     /// Returns the time before its deadline at which a write without room is refused.
     pub fn transit_time(&self, now: Instant) -> Duration {
-        let latency = self.valid_sample(now).map(|sample| sample.latency);
+        // Outside an overload, one long pause would refuse the whole backlog behind it.
+        let sample = self.valid_sample(now).filter(|_| self.is_overloaded(now));
+        let latency = sample.map(|sample| sample.latency);
         let time = latency.unwrap_or_default().mul_f64(TRANSIT_FACTOR);
         time.clamp(TRANSIT_TIME, TRANSIT_TIME_MAX)
     }
@@ -309,8 +314,9 @@ impl Path {
         let calls = self.calls[usize::from(demand.is_send)];
         let own = demand.own;
         let total = demand.total.bytes_of(demand.is_send);
-        // The additional quarter lets a small sender pass beside a greedy one.
-        let passes = !self.is_overloaded(now) || total < budget + budget / 4 + LIGHT_BYTES;
+        // With a share of their own, the small senders pass beside one large message.
+        let passes =
+            !self.is_overloaded(now) || demand.total.light_bytes < budget / 4 + LIGHT_BYTES;
         let has_bytes = total < budget || (demand.is_light() && passes);
         let has_call = calls < SHARED_CALLS_MAX || own.bytes_of(demand.is_send) == 0;
         let waits = if demand.is_send {

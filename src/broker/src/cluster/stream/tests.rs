@@ -307,7 +307,7 @@ fn admitted(stream: &Stream) -> usize {
 #[tokio::test(start_paused = true)]
 async fn an_expiry_bounds_small_senders_until_the_path_has_been_quiet() {
     // Columns: the term at the expiry, the later pause in seconds, and the admitted writes.
-    for (term, pause, expected) in [(2, 0, 200), (1, 0, 5), (1, 3, 7), (1, 6, 42), (1, 10, 200)] {
+    for (term, pause, expected) in [(2, 0, 200), (1, 0, 3), (1, 3, 4), (1, 6, 32), (1, 10, 200)] {
         let stream = stream();
         expire_one(&stream, term).await;
         advance(Duration::from_secs(pause)).await;
@@ -331,5 +331,22 @@ async fn a_repaired_path_takes_a_burst_without_a_refusal() {
         outcomes
             .into_iter()
             .all(|mut outcome| outcome.try_recv() == Ok(DONE))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_without_an_expiry_refuses_no_waiting_write() {
+    let stream = stream();
+    let mut outcomes = Vec::from_iter((0..20).map(|_| send_from(&stream, 1, 200 << 10)));
+    let pass = open(&stream);
+    let sent: Vec<_> = (0..20).flat_map(|_| take(&stream)).collect();
+    advance(Duration::from_millis(1200)).await;
+    for (number, _) in sent {
+        stream.record(pass, number, Applied(DONE));
+    }
+    (0..20).for_each(|_| drop(take(&stream)));
+    assert!(
+        outcomes.last_mut().unwrap().try_recv().is_err(),
+        "no refusal"
     );
 }

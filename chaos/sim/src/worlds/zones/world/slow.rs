@@ -218,12 +218,15 @@ impl World {
         } else {
             8 << 10
         };
+        let (stalled_ms, period_ms) = STALLED_MS;
+        let open_ms = period_ms - if self.plan.is_lossy { stalled_ms } else { 0 };
+        let link_rate = self.narrow_bytes_per_ms() * open_ms as usize / period_ms as usize;
         let check = |period: Range<u64>, percent: usize| {
             let passed = sent.iter().filter(|sent| {
                 !sent.is_bystander && is_acknowledged(sent) && period.contains(&sent.begun_ms)
             });
             let rate = passed.count() * message_bytes / (period.end - period.start) as usize;
-            let capacity = self.narrow_bytes_per_ms() - BYSTANDERS_BYTES_PER_MS;
+            let capacity = link_rate - BYSTANDERS_BYTES_PER_MS;
             let evidence = format!("{rate} of {capacity} kB/s have passed in {period:?} ms");
             require(100 * rate >= percent * capacity, SHEDDING, evidence)
         };
