@@ -37,9 +37,9 @@ const LAG_MIB: usize = 12;
 const BALLAST: &str = "ballast";
 const BALLAST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A slow replica is paused for the first time, and then runs for the second. Its leader needs
-/// three seconds to notice that, so the fault lasts for longer than the others.
+/// four seconds to notice that, so the fault lasts for longer than the others.
 const SLOW_CYCLE: [Duration; 2] = [Duration::from_millis(450), Duration::from_millis(50)];
-const SLOW_CYCLES: usize = 14;
+const SLOW_CYCLES: usize = 16;
 /// The time after which a leader has forgotten the speed of a dead replica.
 const DEAD_AFTER: Duration = Duration::from_millis(2500);
 

@@ -175,9 +175,6 @@ fn due_messages_are_delivered_as_fast_as_they_were_accepted() {
         assert_eq!(sends.acknowledged, count, "{sends:?}");
         let [first, last] = group.join(&delivered);
         let (accepted_ms, delivered_ms) = (sends.duration_ms, (last - first).as_millis());
-        println!(
-            "{round_trip_ms} ms: accepted in {accepted_ms} ms, delivered in {delivered_ms} ms"
-        );
         assert!(
             delivered_ms <= accepted_ms * 11 / 10,
             "{count} of {property:?}: accepted in {accepted_ms} ms, delivered in {delivered_ms} ms"

@@ -1,7 +1,7 @@
 //! The definition of a slow replica, as pure functions. `monitor` takes the measurements.
 //!
 //! A replica is *late* in a second in which its oldest missing entry gets older than the round trip
-//! plus [`WAIT_MAX`]. It is *slow* if it is late in each of three seconds, while the leader's whole
+//! plus [`WAIT_MAX`]. It is *slow* if it is late in each of four seconds, while the leader's whole
 //! output stays below [`SUPPORTED_RATE`]. Neither a flood on supported links nor an idle group is
 //! therefore slow. No timeout could replace this rule, because admission keeps every wait short.
 //!
@@ -17,8 +17,9 @@ use crate::sabotage::{self, Sabotage};
 pub const SUPPORTED_RATE: u64 = 5_000_000;
 /// The time beyond the round trip within which a replica is expected to store an entry.
 pub const WAIT_MAX: Duration = Duration::from_millis(200);
-/// The number of consecutive late seconds that make a replica slow.
-const LATE_SECONDS: usize = 3;
+/// The number of consecutive late seconds that make a replica slow. The first and the last one may
+/// be late for only a moment, so with three of them a single stall of 1.3 s could suffice.
+const LATE_SECONDS: usize = 4;
 /// No write waits for an entry of this age. A smaller lag also shrinks by chance.
 const CATCH_UP_WAIT_MIN: Duration = Duration::from_millis(2600);
 
@@ -63,7 +64,7 @@ pub struct Speed {
     pub bytes_per_second: u64,
     /// Whether the replica was late in the last second.
     pub is_late: bool,
-    /// Whether it was late in each of the last three seconds, for any cause.
+    /// Whether it was late in each of the last four seconds, for any cause.
     pub trails: bool,
     /// Whether it trails although the leader's output is low.
     pub is_slow: bool,
@@ -71,6 +72,8 @@ pub struct Speed {
     pub has_slow_link: bool,
     /// Whether it is catching up: no write waits for its oldest missing entry, and its lag shrinks.
     pub gains: bool,
+    /// Whether its rate has risen twice in a row, as that of TCP does after its path gets longer.
+    pub accelerates: bool,
 }
 
 /// The latest seconds of one replica, oldest first.
@@ -91,7 +94,7 @@ impl Trend {
         let busy: Duration = seconds.iter().map(|second| second.busy).sum();
         let is_narrow = (output as f64) < SUPPORTED_RATE as f64 * busy.as_secs_f64();
         let is_slow = trails && (is_narrow || sabotage::on(Sabotage::FloodIsSlow));
-        let mut pairs = seconds.iter().zip(seconds.iter().skip(1));
+        let pairs = || seconds.iter().zip(seconds.iter().skip(1));
         Speed {
             wait: second.wait,
             bytes_per_second: second.rate,
@@ -101,7 +104,11 @@ impl Trend {
             has_slow_link: is_slow && seconds.iter().any(|second| second.is_congested),
             gains: trails
                 && second.wait > CATCH_UP_WAIT_MIN
-                && pairs.all(|(earlier, later)| later.lag < earlier.lag),
+                && pairs().all(|(earlier, later)| later.lag < earlier.lag),
+            accelerates: trails
+                && pairs()
+                    .skip(1)
+                    .all(|(earlier, later)| later.rate > earlier.rate / 10 * 11),
         }
     }
 }
@@ -114,7 +121,7 @@ pub(crate) fn needs_slow_link(followers: &[Option<Speed>]) -> bool {
     let responding = followers.iter().flatten();
     let slow = responding
         .clone()
-        .filter(|speed| speed.has_slow_link)
+        .filter(|speed| speed.has_slow_link && !speed.accelerates)
         .count();
     let needed = followers.len().div_ceil(2);
     slow > 0 && responding.count() - slow < needed
@@ -140,18 +147,18 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_slow_after_three_late_seconds_with_little_output() {
+    fn a_replica_is_slow_after_four_late_seconds_with_little_output() {
         // Columns: the seconds, and whether the replica trails, is slow, and has a slow link.
         for (seconds, expected) in [
-            ("- -", (false, false, false)),
-            ("- - -", (true, true, false)),
-            ("queue - -", (true, true, true)),
-            ("queue - - -", (true, true, false)),
-            ("- prompt - -", (false, false, false)),
-            ("- - disks", (false, false, false)),
-            ("- - distant", (false, false, false)),
-            ("flood flood flood+queue", (true, false, false)),
-            ("pauses pauses pauses", (true, false, false)),
+            ("- - -", (false, false, false)),
+            ("- - - -", (true, true, false)),
+            ("queue - - -", (true, true, true)),
+            ("queue - - - -", (true, true, false)),
+            ("- prompt - - -", (false, false, false)),
+            ("- - - disks", (false, false, false)),
+            ("- - - distant", (false, false, false)),
+            ("flood flood flood flood+queue", (true, false, false)),
+            ("pauses pauses pauses pauses", (true, false, false)),
         ] {
             let mut trend = Trend::default();
             let speeds = seconds.split(' ').map(|words| trend.add(second(words)));
@@ -163,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_majority_needs_a_slow_link_if_too_few_other_followers_respond() {
-        // `f` is a fast follower, `l` has a slow link, `d` a slow disk, and `-` does not respond.
+        // `f` is a fast follower, `l` has a slow link, `a` a slow link that accelerates, `d` a slow
+        // disk, and `-` does not respond.
         for (followers, expected) in [
             ("", false),
             ("l", true),
@@ -171,13 +179,15 @@ mod tests {
             ("ll", true),
             ("l-", true),
             ("ld", false),
+            ("la", false),
             ("--", false),
             ("llff", false),
             ("ll-f", true),
         ] {
             let speed = |letter| Speed {
                 is_slow: letter != 'f',
-                has_slow_link: letter == 'l',
+                has_slow_link: "la".contains(letter),
+                accelerates: letter == 'a',
                 ..Speed::default()
             };
             let speeds = followers
