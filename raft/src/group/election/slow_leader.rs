@@ -71,8 +71,13 @@ impl SlowLeader {
             _ => false,
         };
         let is_flooded = self.monitor.speeds.borrow().output >= SUPPORTED_RATE;
-        if !is_explained || is_flooded || !self.give_way(&view).await {
+        if !is_explained || is_flooded {
             return Err(error);
+        }
+        if !self.give_way(&view).await {
+            // The transfer may have completed late.
+            let leader = self.view().leader;
+            return leader.filter(|leader| *leader != view.node).ok_or(error);
         }
         let mut views = self.connectivity.view.clone();
         let elected = views.wait_for(|next| next.leader.is_some_and(|leader| leader != next.node));

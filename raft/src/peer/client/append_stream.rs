@@ -9,6 +9,7 @@
 //! requests.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,6 +41,9 @@ const QUEUE_FRACTION: u32 = 3;
 /// At most one more request follows a request that has had no response for this long. A replica
 /// with a stuck disk still reads frames, so each further request would look like progress.
 const OVERDUE_AFTER: Duration = Duration::from_secs(1);
+/// The time that a request needs at the measured rate postpones the timeouts, if it is in this
+/// range. The stream of a narrow link would otherwise repeat its first request for ever.
+const DRAIN_TIMES: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(10);
 /// Time that a stream waits for a connection before it reports the replica as unreachable.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 /// Maximum delay of an empty request that only carries a new commit index.
@@ -315,10 +319,10 @@ where
             lease: self.conn.lease,
         };
         self.link.answered(grant, sent.end, &answer);
-        self.publish();
         if sent.last.is_some() {
             self.measure(&sent);
         }
+        self.publish();
         Ok(answer)
     }
 
@@ -343,7 +347,14 @@ impl<S: Stream> AppendStream<S> {
         if activity.stream != self.id {
             return;
         }
-        activity.oldest_sent = self.in_flight.front().map(|oldest| oldest.at);
+        let oldest = self.in_flight.front();
+        activity.oldest_sent = oldest.map(|oldest| oldest.at);
+        let drained = oldest.zip(activity.rate).and_then(|(oldest, rate)| {
+            let time = Duration::try_from_secs_f64(oldest.bytes as f64 / rate).ok()?;
+            let begun = activity.answered.into_iter().fold(oldest.at, Instant::max);
+            (time >= DRAIN_TIMES.start).then(|| begun + time.min(DRAIN_TIMES.end))
+        });
+        self.conn.progress.set_draining(drained);
         if let Some(sent) = self.in_flight.iter().find(|sent| sent.last.is_some()) {
             let recipient = Recipient {
                 term: sent.term,

@@ -89,6 +89,9 @@ pub(crate) struct Progress {
     /// Time at which the socket last accepted bytes of an append or a large call, in milliseconds
     /// after `start`.
     bulk_written_ms: AtomicU64,
+    /// Time until which bulk data is expected to be leaving the socket's buffer, in milliseconds
+    /// after `start`.
+    draining_ms: AtomicU64,
     /// Time at which the socket last accepted any bytes, in milliseconds after `start`.
     written_ms: AtomicU64,
     /// Time at which the last bytes were received, in milliseconds after `start`.
@@ -104,6 +107,7 @@ impl Progress {
         Progress {
             start: Instant::now(),
             bulk_written_ms: AtomicU64::new(0),
+            draining_ms: AtomicU64::new(0),
             written_ms: AtomicU64::new(0),
             received_ms: AtomicU64::new(0),
             stream: AtomicU64::new(0),
@@ -136,8 +140,18 @@ impl Progress {
         since(&self.written_ms, self.now_ms())
     }
 
+    /// Lets the bulk data count as moving until `time`. The socket's buffer hides its progress.
+    pub(crate) fn set_draining(&self, time: Option<Instant>) {
+        let ms = time.map_or(0, |time| (time - self.start).as_millis() as u64);
+        self.draining_ms.store(ms, Ordering::Relaxed);
+    }
+
     pub(crate) fn since_bulk_written(&self) -> Duration {
-        since(&self.bulk_written_ms, self.now_ms())
+        self.since_bulk_moved(self.now_ms())
+    }
+
+    fn since_bulk_moved(&self, now_ms: u64) -> Duration {
+        since(&self.bulk_written_ms, now_ms).min(since(&self.draining_ms, now_ms))
     }
 
     /// Returns whether the connection is dead. A connection that receives nothing but still accepts
@@ -148,7 +162,7 @@ impl Progress {
 
     fn is_dead_at(&self, now_ms: u64) -> bool {
         let idle = since(&self.received_ms, now_ms);
-        idle >= HARD_IDLE_TIMEOUT || idle.min(since(&self.bulk_written_ms, now_ms)) >= DEAD_AFTER
+        idle >= HARD_IDLE_TIMEOUT || idle.min(self.since_bulk_moved(now_ms)) >= DEAD_AFTER
     }
 }
 
