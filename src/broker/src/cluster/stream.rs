@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+pub(super) use self::shares::Delays;
 use self::shares::{
     Demand, LaneDecision, OUTCOME_BYTES_MAX, Path, ROUND_WRITES, Usage, WriteLanes,
 };
@@ -342,7 +343,7 @@ impl State {
                 write: Some(write),
                 holds,
                 numbered: now,
-                bytes_ahead: self.path.bytes_ahead(&demand, now),
+                bytes_ahead: demand.bytes_ahead(),
             });
             LaneDecision::Left(holds)
         })
@@ -400,9 +401,9 @@ impl Stream {
         self.state.lock().path.sheds(Instant::now())
     }
 
-    /// Sets whether the commits wait for slow disks, which need more bytes in flight.
-    pub fn set_slow_disks(&self, has_slow_disks: bool) {
-        self.state.lock().path.has_slow_disks = has_slow_disks;
+    /// Sets the delays for which the bytes in flight must allow.
+    pub fn set_delays(&self, delays: Delays) {
+        self.state.lock().path.delays = delays;
     }
 
     /// Returns the total time for which threads have waited for the stream's lock.

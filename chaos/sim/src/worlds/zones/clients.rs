@@ -56,6 +56,8 @@ impl Answer {
 pub(super) struct Sent {
     pub node: Machine,
     pub is_bystander: bool,
+    /// The size of the message's body.
+    pub bytes: usize,
     pub begun_ms: u64,
     pub ended_ms: u64,
     pub answer: Answer,
@@ -201,6 +203,7 @@ impl Sender {
 
     async fn send(&self, request: Frame) -> Answer {
         let begun_ms = elapsed().as_millis() as u64;
+        let bytes = request.body.len();
         let (answer, remark) = match classify(self.connection.request(request).await) {
             SendOutcome::Ok(_) => (Answer::Acknowledged, String::new()),
             SendOutcome::Fail { remark, .. } if remark.contains("in-sync replicas not enough") => {
@@ -214,6 +217,7 @@ impl Sender {
         self.clients.sent.borrow_mut().push(Sent {
             node: self.node,
             is_bystander: self.is_bystander,
+            bytes,
             begun_ms,
             ended_ms: elapsed().as_millis() as u64,
             answer,

@@ -24,7 +24,7 @@ use crate::cluster::forwarding::Forwarding;
 use crate::cluster::names::NodeNames;
 use crate::cluster::proposer::Proposer;
 use crate::cluster::stats::{self, downtime::Downtime, stages::WriteStages};
-use crate::cluster::stream::Stream;
+use crate::cluster::stream::{Delays, Stream};
 use crate::cluster::{Cluster, LocalReads};
 
 impl Cluster {
@@ -85,7 +85,7 @@ impl Cluster {
         };
         tasks.spawn("freshness", watch_freshness(cluster.clone()));
         tasks.spawn("announce readiness", announce_readiness(cluster.clone()));
-        tasks.spawn("slow disks", follow_slow_disks(cluster.clone()));
+        tasks.spawn("delays of writes", follow_delays(cluster.clone()));
         let stats = cluster.stats.clone();
         let view = cluster.group.view();
         tasks.spawn_finite("leader changes", stats::count_leader_changes(stats, view));
@@ -93,12 +93,13 @@ impl Cluster {
     }
 }
 
-/// Passes the leader's finding to the write stream. Never returns.
-async fn follow_slow_disks(cluster: Cluster) {
+/// Passes the findings of the Raft group to the write stream. Never returns.
+async fn follow_delays(cluster: Cluster) {
     loop {
         sleep(Duration::from_millis(500)).await;
-        cluster
-            .stream
-            .set_slow_disks(cluster.group.has_slow_disks());
+        cluster.stream.set_delays(Delays {
+            has_slow_disks: cluster.group.has_slow_disks(),
+            round_trip: cluster.group.connectivity().majority_round_trip(),
+        });
     }
 }

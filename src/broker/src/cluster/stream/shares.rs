@@ -3,13 +3,16 @@
 //! A numbered write delays all later writes, so a write gets its number only when it can proceed.
 //! Until then it waits in the *lane* of its connection. The lanes take turns.
 //!
-//! The bytes in flight follow the measured rate, as in TCP Vegas. A write that expires in flight
-//! shows an *overload*, like a retransmission timeout of TCP:
+//! The bytes in flight follow the measured rate, as in TCP Vegas. Small senders have an additional
+//! share, so that they pass beside a greedy one. It is bounded, because together they are a flood
+//! too.
+//!
+//! A write that expires in flight shows an *overload*, like a retransmission timeout of TCP:
 //!
 //! 1. The bytes in flight fall to a minimum. The expired bytes still occupy the links, so the next
 //!    write is slow until they have left.
-//! 2. The bytes in flight at most double with each result. They also bound the small senders, which
-//!    can be a flood together.
+//! 2. The bytes in flight at most double with each result, and a write without room is refused
+//!    earlier.
 //! 3. The overload ends when no write has failed for 15 s.
 
 use std::collections::VecDeque;
@@ -33,7 +36,7 @@ const RESERVED_FRACTION: usize = 16;
 const SLOTS_PER_FREE: usize = 4;
 /// The maximum total size in bytes of the window's large outcomes. A connection may hold half.
 pub(super) const OUTCOME_BYTES_MAX: usize = 4 << 20;
-/// A connection with at most this many bytes in flight does not wait for the other connections.
+/// A connection with at most this many bytes in flight has an additional share.
 const LIGHT_BYTES: usize = 16 << 10;
 /// Commands cost more time per byte than sends. A connection with this many bytes of commands in
 /// flight adds another only when it has waited for [`COMMAND_WAIT`].
@@ -57,10 +60,8 @@ const NARROW_IN_FLIGHT_MIN: usize = 128 << 10;
 pub(super) const TRANSIT_TIME: Duration = Duration::from_millis(800);
 const TRANSIT_TIME_MAX: Duration = Duration::from_millis(2200);
 const TRANSIT_FACTOR: f64 = 2.0;
-/// Replaces [`QUEUE_TIME_MAX`] during an overload. A lossy link needs a longer queue to stay busy.
-const OVERLOAD_QUEUE_TIME: Duration = Duration::from_millis(1000);
-/// Replaces both times while disks are slow. Their latency would pass for a queue, and fewer bytes
-/// would only make each fsync carry less.
+/// Replaces [`QUEUE_TIME_MAX`] while disks are slow. Their latency would pass for a queue, and fewer
+/// bytes would only make each fsync carry less.
 const SLOW_DISK_QUEUE_TIME: Duration = Duration::from_millis(2000);
 /// An overload ends when no write has expired or lacked room for this long.
 const OVERLOAD_TIME: Duration = Duration::from_secs(15);
@@ -131,6 +132,16 @@ impl Demand {
         self.own.bytes_of(self.is_send) + self.needs.bytes <= LIGHT_BYTES
     }
 
+    /// Returns the bytes whose rate the time of this write will show, or 0.
+    pub fn bytes_ahead(&self) -> usize {
+        let total = self.total.bytes_of(self.is_send);
+        // A small write can arrive when a large one has almost passed.
+        match self.is_light() && total > 2 * self.total.light_bytes {
+            true => 0,
+            false => total + self.needs.bytes,
+        }
+    }
+
     /// Returns whether the connection's share of a window with `slots_max` slots has room.
     pub fn fits_window(&self, slots_max: usize) -> bool {
         let Demand {
@@ -160,14 +171,22 @@ pub(super) struct Path {
     /// The term of the current leader, and the time of the first pass in that term.
     leader: Option<(u64, Instant)>,
     sample: Option<Sample>,
-    /// Whether the leader reports that its commits wait for slow disks.
-    pub has_slow_disks: bool,
+    pub delays: Delays,
     /// The last time at which a write expired in flight, until the end of that overload.
     expired: Option<Instant>,
     /// The last time at which a write expired, or was refused for lack of room.
     shed: Option<Instant>,
     /// The time at which a send got its number, unless a send has ended since.
     pub last_send: Option<Instant>,
+}
+
+/// The parts of a write's latency that fewer bytes in flight cannot shorten.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Delays {
+    /// Whether the leader reports that its commits wait for slow disks.
+    pub has_slow_disks: bool,
+    /// The round trip to a majority. A forwarded write needs two of them.
+    pub round_trip: Duration,
 }
 
 /// One measurement of the path.
@@ -189,22 +208,8 @@ impl Sample {
 impl Path {
     /// Records that a pass begins at the leader of `term`.
     pub fn follow(&mut self, term: u64, now: Instant) {
-        if self.leader.is_some_and(|(known, _)| known == term) {
-            return;
-        }
-        self.leader = Some((term, now));
-        // The writes that have waited for the election must not be refused for the old path.
-        if let Some(sample) = &mut self.sample {
-            sample.until = sample.until.min(now);
-        }
-    }
-
-    /// Records that the write of `demand` is sent, and returns the bytes that its time will measure.
-    pub fn bytes_ahead(&self, demand: &Demand, now: Instant) -> usize {
-        match demand.is_light() && !self.is_overloaded(now) {
-            true => 0,
-            false => demand.total.bytes_of(demand.is_send) + demand.needs.bytes,
-        }
+        self.leader.take_if(|(known, _)| *known != term);
+        self.leader.get_or_insert((term, now));
     }
 
     /// Records that `bytes` bytes were in flight at `sent`, and that the last of them has its
@@ -284,21 +289,17 @@ impl Path {
             return IN_FLIGHT_INITIAL;
         };
         let usual = sample.bytes_within(QUEUE_TIME);
-        let (time, least, most) = match self.is_overloaded(now) {
-            _ if sabotage::on(Sabotage::NarrowPathOverfilled) => {
-                (QUEUE_TIME, IN_FLIGHT_MIN, IN_FLIGHT_MAX)
-            }
-            false => (QUEUE_TIME_MAX, NARROW_IN_FLIGHT_MIN, IN_FLIGHT_MAX),
+        let time = match self.delays.has_slow_disks {
+            true => SLOW_DISK_QUEUE_TIME,
+            false => SLOW_DISK_QUEUE_TIME.min(QUEUE_TIME_MAX + 2 * self.delays.round_trip),
+        };
+        let (least, most) = match self.is_overloaded(now) {
+            _ if sabotage::on(Sabotage::NarrowPathOverfilled) => (IN_FLIGHT_MIN, IN_FLIGHT_MAX),
+            false => (NARROW_IN_FLIGHT_MIN, IN_FLIGHT_MAX),
             true => (
-                OVERLOAD_QUEUE_TIME,
                 LIGHT_BYTES,
                 (2 * sample.bytes).clamp(LIGHT_BYTES, IN_FLIGHT_MAX),
             ),
-        };
-        let time = if self.has_slow_disks {
-            SLOW_DISK_QUEUE_TIME
-        } else {
-            time
         };
         let floor = sample.bytes_within(time).clamp(least, IN_FLIGHT_MIN);
         let budget = usual.max(floor).min(most);
@@ -314,9 +315,7 @@ impl Path {
         let calls = self.calls[usize::from(demand.is_send)];
         let own = demand.own;
         let total = demand.total.bytes_of(demand.is_send);
-        // With a share of their own, the small senders pass beside one large message.
-        let passes =
-            !self.is_overloaded(now) || demand.total.light_bytes < budget / 4 + LIGHT_BYTES;
+        let passes = demand.total.light_bytes < budget / 4 + LIGHT_BYTES;
         let has_bytes = total < budget || (demand.is_light() && passes);
         let has_call = calls < SHARED_CALLS_MAX || own.bytes_of(demand.is_send) == 0;
         let waits = if demand.is_send {

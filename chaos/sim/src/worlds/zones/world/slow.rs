@@ -8,7 +8,7 @@ use quorumlog_broker::handlers::status::health::{GroupReport, State};
 use super::super::clients::{Answer, Sent};
 use super::super::plan::{Load, Slow};
 use super::super::rules::{EQUALLY_SLOW, SHEDDING, SLOW_NODE, check_share, is_acknowledged};
-use super::{DEADLINE_MS, DISK_MS, PACKET_BYTES_MAX, SERVES, World};
+use super::{DEADLINE_MS, DISK_MS, SERVES, World};
 use crate::check::verdict::{Verdict, Violation, require};
 use crate::driver::Driver;
 use crate::host::simulation::Ending;
@@ -18,11 +18,11 @@ use crate::member::NODES;
 /// The time after a fault from which the sends count, and the shortest time for which they count.
 const SETTLED_MS: u64 = 10_000;
 const COUNTED_MS: u64 = 6000;
-/// A lossy link delivers no large packet for the first of these times in each period of the second.
+/// A lossy link stalls for the first of these times in each period of the second. Only the small
+/// packets of other connections pass meanwhile.
 const STALLED_MS: (u64, u64) = (200, 700);
+const STALLED_BYTES_PER_MS: usize = 8;
 const SLOW_DISK: Duration = Duration::from_millis(400);
-/// The size of a bystander's message in the log, times the bystanders' sends in one millisecond.
-const BYSTANDERS_BYTES_PER_MS: usize = 90;
 
 /// One direction of a link.
 type Path = (Machine, Machine);
@@ -67,7 +67,9 @@ impl World {
             }
             Slow::LastLink => {
                 self.voters.nodes[second].take_down(Ending::Crash, u64::MAX);
-                let counted = self.hold(&[(leader, first)], 3 * COUNTED_MS)?;
+                // The link needs this time for the entries that were appended before the first expiry.
+                self.impair(&[(leader, first)], SETTLED_MS)?;
+                let counted = self.hold(&[(leader, first)], 2 * COUNTED_MS)?;
                 self.check_capacity_passes(counted, 30)?;
                 let status = self.status(leader)?;
                 require(
@@ -99,13 +101,14 @@ impl World {
         while self.now_ms() < end_ms {
             let stalls = self.plan.is_lossy && self.now_ms() % STALLED_MS.1 < STALLED_MS.0;
             for &(from, to) in paths {
-                network.set_bandwidth(from, to, Some(self.narrow_bytes_per_ms()));
-                network.set_black_hole(from, to, stalls.then_some(PACKET_BYTES_MAX));
+                let rate = if stalls {
+                    STALLED_BYTES_PER_MS
+                } else {
+                    self.narrow_bytes_per_ms()
+                };
+                network.set_bandwidth(from, to, Some(rate));
             }
             self.wait(10)?;
-        }
-        for &(from, to) in paths {
-            network.set_black_hole(from, to, None);
         }
         Ok(())
     }
@@ -213,20 +216,15 @@ impl World {
     /// Checks that `percent` of a bad link's rate passes, and half of that in every six seconds.
     fn check_capacity_passes(&self, counted: Range<u64>, percent: usize) -> Verdict {
         let sent = self.clients.sent.borrow();
-        let message_bytes = if self.plan.load == Load::Light {
-            4 << 10
-        } else {
-            8 << 10
-        };
         let (stalled_ms, period_ms) = STALLED_MS;
         let open_ms = period_ms - if self.plan.is_lossy { stalled_ms } else { 0 };
-        let link_rate = self.narrow_bytes_per_ms() * open_ms as usize / period_ms as usize;
+        let capacity = self.narrow_bytes_per_ms() * open_ms as usize / period_ms as usize;
         let check = |period: Range<u64>, percent: usize| {
-            let passed = sent.iter().filter(|sent| {
-                !sent.is_bystander && is_acknowledged(sent) && period.contains(&sent.begun_ms)
-            });
-            let rate = passed.count() * message_bytes / (period.end - period.start) as usize;
-            let capacity = link_rate - BYSTANDERS_BYTES_PER_MS;
+            let passed = sent
+                .iter()
+                .filter(|sent| is_acknowledged(sent) && period.contains(&sent.begun_ms));
+            let bytes: usize = passed.map(|sent| sent.bytes).sum();
+            let rate = bytes / (period.end - period.start) as usize;
             let evidence = format!("{rate} of {capacity} kB/s have passed in {period:?} ms");
             require(100 * rate >= percent * capacity, SHEDDING, evidence)
         };
