@@ -129,6 +129,7 @@ reasons! {
         "Stop no other node meanwhile. If the lag does not shrink, run `quorumlog doctor` on \
          {nodes}.";
     slow_nodes(nodes) = "{nodes} is slow" | "{nodes} are slow";
+    sends_wait(nodes) = "sends wait for {nodes}";
     slow_leader(node) = "{node} is slow to reach any replica";
     slow_link(from, to) = "the link from {from} to {to} is slow";
     check_slow_nodes() =

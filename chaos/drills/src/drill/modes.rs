@@ -41,7 +41,7 @@ const BALLAST_TIMEOUT: Duration = Duration::from_secs(30);
 const SLOW_CYCLE: [Duration; 2] = [Duration::from_millis(450), Duration::from_millis(50)];
 const SLOW_CYCLES: usize = 16;
 /// The time after which a leader has forgotten the speed of a dead replica.
-const DEAD_AFTER: Duration = Duration::from_millis(2500);
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(7);
 
 /// The behaviour of one mode under one fault, as text for the report.
 #[derive(Default)]
@@ -132,7 +132,7 @@ async fn drill_fault(
     if fault == Fault::SlowDown {
         // A replica that was removed for slowness returns after 30 s, or after its restart.
         rig.kill(slow);
-        sleep(DEAD_AFTER).await;
+        sleep(FORGOTTEN_AFTER).await;
     }
     rig.repair().await?;
     let may_lose = mode.may_lose && fault == Fault::KillLeader;

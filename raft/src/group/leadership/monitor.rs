@@ -26,6 +26,8 @@ const STARVED_AFTER: Duration = Duration::from_millis(150);
 const PAUSED_AFTER: Duration = Duration::from_secs(1);
 /// A replica without a response for this long is not slow, but missing.
 const RESPONDS_WITHIN: Duration = Duration::from_secs(1);
+/// The age from which a missing entry shows a backlog.
+const BUSY_AFTER: Duration = Duration::from_millis(100);
 /// The number of samples of the log's end that are kept. They cover at least ten seconds.
 const ENDS_MAX: usize = 200;
 /// The number of consecutive seconds without a queue after which a round trip may rise.
@@ -83,7 +85,10 @@ impl Copy {
     fn observe(&mut self, wait: Option<Duration>, elapsed: Duration) {
         if let Some(wait) = wait {
             self.current.wait = self.current.wait.max(wait);
-            self.current.busy += elapsed;
+            // On a distant link, small writes alone keep some entry in flight at all times.
+            if wait >= BUSY_AFTER {
+                self.current.busy += elapsed;
+            }
         }
     }
 }
@@ -207,6 +212,9 @@ impl Monitor {
             let wait = age_of(ends.partition_point(|end| end.index <= matched.index));
             let replica = leading.replicas.entry(link.target).or_default();
             replica.observe(wait, elapsed);
+            let heartbeat = link.activity.lock().heartbeat.map(|beat| beat.took);
+            let shortest = &mut replica.current.heartbeat;
+            *shortest = heartbeat.into_iter().chain(*shortest).min();
             replica.current.lag = wait.map_or(0, |_| log.position.saturating_sub(matched.end));
         }
     }
@@ -247,12 +255,16 @@ impl Monitor {
             ..own
         });
         speeds.has_slow_disk = disk.is_slow;
+        let replicas = leading.replicas.len() as u64;
         for (node, replica) in &mut leading.replicas {
             let link = links.get(node);
             let second = Second {
                 leader_wait: own.wait,
                 round_trip: link.and_then(|link| link.round_trip()).unwrap_or_default(),
                 output,
+                request_bytes: link
+                    .map_or(0, |link| link.activity.lock().largest_bytes(Instant::now())),
+                replicas,
                 rate: rate_of(sent_to(node)),
                 is_congested: link.is_some_and(|link| link.was_congested(begun.elapsed())),
                 ..std::mem::take(&mut replica.current)

@@ -1,7 +1,7 @@
 //! The definition of a slow replica, as pure functions. `monitor` takes the measurements.
 //!
 //! A replica is *late* in a second in which its oldest missing entry gets older than the round trip
-//! plus [`WAIT_MAX`]. It is *slow* if it is late in each of four seconds, while the leader's whole
+//! plus [`WAIT_MAX`], plus the time of its largest request on a supported link. It is *slow* if it is late in each of four seconds, while the leader's whole
 //! output stays below [`SUPPORTED_RATE`]. Neither a flood on supported links nor an idle group is
 //! therefore slow. No timeout could replace this rule, because admission keeps every wait short.
 //!
@@ -17,6 +17,10 @@ use crate::sabotage::{self, Sabotage};
 pub const SUPPORTED_RATE: u64 = 5_000_000;
 /// The time beyond the round trip within which a replica is expected to store an entry.
 pub const WAIT_MAX: Duration = Duration::from_millis(200);
+/// A larger request has a large message, or is on a fast link.
+const BATCH_BYTES_MAX: u64 = 300 << 10;
+/// The initial congestion window in bytes: ten packets (RFC 6928).
+const TCP_WINDOW_INITIAL: u64 = 14_600;
 /// The number of consecutive late seconds that make a replica slow. The first and the last one may
 /// be late for only a moment, so with three of them a single stall of 1.3 s could suffice.
 const LATE_SECONDS: usize = 4;
@@ -30,10 +34,15 @@ pub(super) struct Second {
     pub wait: Duration,
     /// The same age for the leader's own disk.
     pub leader_wait: Duration,
-    /// The time during which the replica lacked an entry.
+    /// The time during which such an entry had already waited for a while.
     pub busy: Duration,
     /// The latency of the path without queues.
     pub round_trip: Duration,
+    /// The shortest time of a heartbeat. It shows a longer path before `round_trip` can rise.
+    pub heartbeat: Option<Duration>,
+    /// The size of the largest recent request, and the number of replicas that share the link.
+    pub request_bytes: u64,
+    pub replicas: u64,
     /// The bytes that the leader has sent to all peers and consumers.
     pub output: u64,
     /// The bytes that the leader has sent to this replica, per second.
@@ -51,7 +60,22 @@ impl Second {
             true => Duration::ZERO,
             false => 2 * self.leader_wait,
         };
-        self.wait > self.round_trip + WAIT_MAX + disks
+        let latency = self.round_trip.max(self.heartbeat.unwrap_or_default());
+        self.wait > latency + WAIT_MAX + disks + self.transfer_time()
+    }
+
+    /// Returns the time of the largest request on a supported link. Without it, one large message
+    /// in each second would make a healthy replica slow.
+    fn transfer_time(&self) -> Duration {
+        let bytes = self.request_bytes;
+        let on_link =
+            Duration::from_secs_f64((bytes * self.replicas) as f64 / SUPPORTED_RATE as f64);
+        // TCP begins with a slow start, because the small writes have not kept its window open.
+        let rounds = match bytes > BATCH_BYTES_MAX {
+            true => (bytes / TCP_WINDOW_INITIAL).ilog2() + 1,
+            false => 0,
+        };
+        on_link + self.round_trip * rounds
     }
 }
 
@@ -141,6 +165,9 @@ mod tests {
             busy: ms("pauses", 1000, 500),
             round_trip: ms("distant", 1, 150),
             output: if has("flood") { 6_000_000 } else { 3_000_000 },
+            heartbeat: has("longer").then_some(Duration::from_millis(150)),
+            request_bytes: if has("large") { 1 << 20 } else { 4096 },
+            replicas: 1,
             is_congested: has("queue"),
             ..Second::default()
         }
@@ -157,6 +184,8 @@ mod tests {
             ("- prompt - - -", (false, false, false)),
             ("- - - disks", (false, false, false)),
             ("- - - distant", (false, false, false)),
+            ("- - - longer", (false, false, false)),
+            ("- - - large", (false, false, false)),
             ("flood flood flood flood+queue", (true, false, false)),
             ("pauses pauses pauses pauses", (true, false, false)),
         ] {

@@ -24,6 +24,8 @@ pub(crate) struct Activity {
     pub heartbeat: Option<Heartbeat>,
     /// The last time at which a status request, which needs no disk, was overdue.
     pub congested: Option<Instant>,
+    /// The time and the size of the largest recent request.
+    pub largest: Option<(Instant, u64)>,
 }
 
 /// The start of a wait for the response to entries.
@@ -53,6 +55,19 @@ pub(crate) struct Heartbeat {
 }
 
 impl Activity {
+    /// Records that a request of this size is sent.
+    pub fn record_request(&mut self, bytes: u64, now: Instant) {
+        if bytes >= self.largest_bytes(now) {
+            self.largest = Some((now, bytes));
+        }
+    }
+
+    /// Returns the size of the largest request that may still delay others.
+    pub fn largest_bytes(&self, now: Instant) -> u64 {
+        let recent = self.largest.filter(|(sent, _)| now < *sent + DEAD_AFTER);
+        recent.map_or(0, |(_, bytes)| bytes)
+    }
+
     /// Starts a wait for a response from `recipient`, unless an earlier wait continues.
     pub fn await_response(&mut self, recipient: Recipient, now: Instant) {
         self.unanswered.take_if(|old| old.recipient != recipient);

@@ -348,6 +348,9 @@ impl<S: Stream> AppendStream<S> {
             return;
         }
         let oldest = self.in_flight.front();
+        if let Some(newest) = self.in_flight.back() {
+            activity.record_request(newest.bytes as u64, newest.at);
+        }
         activity.oldest_sent = oldest.map(|oldest| oldest.at);
         let drained = oldest.zip(activity.rate).and_then(|(oldest, rate)| {
             let time = Duration::try_from_secs_f64(oldest.bytes as f64 / rate).ok()?;

@@ -137,6 +137,26 @@ impl Acks {
         self.with_cache(|cache| cache.slow.clone())
     }
 
+    /// Returns the in-sync replicas that trail, if sends must wait for them. A replica on a
+    /// supported link stays in the set, and slows the producers down.
+    pub fn awaited(&self) -> BTreeSet<NodeId> {
+        let (in_sync, speeds) = (self.in_sync(), self.group.speeds().replicas);
+        let trails = |node: &NodeId| speeds.get(node).is_some_and(|speed| speed.trails);
+        let trailing: BTreeSet<_> = in_sync.iter().copied().filter(trails).collect();
+        let waits = match self.required(in_sync.len()) {
+            RequiredAcks::Copies(copies) => {
+                copies > self.majority().max(in_sync.len() - trailing.len())
+            }
+            RequiredAcks::AllInSync => true,
+            RequiredAcks::Refuse => false,
+        };
+        if self.policy.is_enabled && waits {
+            trailing
+        } else {
+            BTreeSet::new()
+        }
+    }
+
     fn with_cache<T>(&self, then: impl FnOnce(&InSyncCache) -> T) -> T {
         let mut cache = self.cache.lock();
         let now = Instant::now();

@@ -141,6 +141,7 @@ impl Clients {
                 match load {
                     None => sender.paced(BYSTANDER_BYTES, BYSTANDER_INTERVAL).await,
                     Some(Load::Steady) => sender.paced(8 << 10, Duration::from_millis(4)).await,
+                    Some(Load::Frequent) => sender.paced(1800 << 10, Duration::from_secs(1)).await,
                     Some(Load::Light) => sender.paced(4 << 10, Duration::from_millis(10)).await,
                     Some(Load::Crowd { connections }) => {
                         let interval = Duration::from_millis(4) * connections as u32;

@@ -22,6 +22,8 @@ pub(super) enum Load {
     Flood { sends: usize, bytes: usize },
     /// One send of 4,000 KiB, and then a pause of two seconds.
     Large,
+    /// Like `Large`, with 1,800 KiB in every second.
+    Frequent,
     /// 100 sends of 4 KiB per second.
     Light,
     /// Each of this many connections sends 8 KiB at a time, and together 2 MB per second.
@@ -199,17 +201,18 @@ impl Plan {
         ];
         let load = match is_starved {
             true => flood(1024, 32 << 10),
+            false if fault.is_none() && seed % 20 == 11 => Load::Frequent,
             false => *pick(&loads, rng),
         };
         let bytes_per_ms = match load {
             _ if fault == Some(Fault::Refill) => MBIT_100,
             Load::Steady | Load::Light | Load::Crowd { .. } => *pick(&[MBIT_100, GBIT], rng),
-            Load::Flood { .. } => MBIT_50,
+            Load::Flood { .. } | Load::Frequent => MBIT_50,
             Load::Large => MBIT_100,
         };
         // The bytes in flight cannot be less than one entry, so a large entry fills any queue.
         let queue_ms = match load {
-            Load::Large => *pick(&[10, 50], rng),
+            Load::Large | Load::Frequent => *pick(&[10, 50], rng),
             _ => *pick(&[10, 50, 1000], rng),
         };
         let delay_ms = *pick(&[1, 10, 25], rng);

@@ -16,9 +16,19 @@ use tokio::time::Instant;
 /// The time for which a removed replica must keep up before it returns.
 const RETURNS_AFTER: Duration = Duration::from_secs(30);
 
-/// The removed replicas, each with the last time at which it trailed.
+/// A replica that has not responded for this long is taken for dead, and returns like any other. A
+/// lossy link has shorter gaps.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
+
+/// The removed replicas.
 #[derive(Default)]
-pub(super) struct Downgrades(BTreeMap<NodeId, Instant>);
+pub(super) struct Downgrades(BTreeMap<NodeId, Removal>);
+
+/// The last times at which a removed replica trailed or was silent, and at which it responded.
+struct Removal {
+    trailed: Instant,
+    responded: Instant,
+}
 
 impl Downgrades {
     /// Returns the members of `in_sync` that leave it, and the removed replicas whose gap has since
@@ -32,14 +42,19 @@ impl Downgrades {
         speeds: &BTreeMap<NodeId, Speed>,
         now: Instant,
     ) -> BTreeSet<NodeId> {
-        // A replica without a speed has stopped responding, and returns like any other.
-        self.0.retain(|node, trailed| {
-            speeds.get(node).is_some_and(|speed| {
-                if speed.trails {
-                    *trailed = now;
-                }
-                now < *trailed + RETURNS_AFTER || speed.is_late
-            })
+        // An empty set means that this node no longer leads.
+        self.0.retain(|node, removal| {
+            let speed = speeds.get(node);
+            if speed.is_none_or(|speed| speed.trails) {
+                removal.trailed = now;
+            }
+            if speed.is_some() {
+                removal.responded = now;
+            }
+            let is_late = speed.is_some_and(|speed| speed.is_late);
+            !in_sync.is_empty()
+                && now < removal.responded + FORGOTTEN_AFTER
+                && (now < removal.trailed + RETURNS_AFTER || is_late)
         });
         let (wanted, is_fixed) = match policy.copies {
             Copies::Exactly(copies) => (copies, true),
@@ -47,26 +62,30 @@ impl Downgrades {
             Copies::AllInSync => (usize::MAX, false),
         };
         // With a fixed number, each send without the replica fails. It therefore returns at once.
-        let stays_out =
-            |node, speed: &Speed| self.0.contains_key(node) && (speed.is_late || !is_fixed);
-        let mut slow: Vec<_> = speeds
-            .iter()
-            .filter(|(node, speed)| {
-                in_sync.contains(node) && (speed.is_slow || stays_out(*node, speed))
-            })
-            .collect();
+        let is_slow = |node: &NodeId| {
+            let speed = speeds.get(node);
+            let stays_out = !is_fixed || speed.is_none_or(|speed| speed.is_late);
+            speed.is_some_and(|speed| speed.is_slow) || (self.0.contains_key(node) && stays_out)
+        };
+        let mut slow: Vec<NodeId> = in_sync.iter().copied().filter(is_slow).collect();
         if in_sync.len() - slow.len() >= wanted || sabotage::on(Sabotage::SlowReplicaInSync) {
             slow.clear();
         }
-        slow.sort_by_key(|(_, speed)| Reverse(speed.wait));
+        slow.sort_by_key(|node| {
+            Reverse(speeds.get(node).map_or(Duration::MAX, |speed| speed.wait))
+        });
         let optional = in_sync
             .len()
             .saturating_sub(policy.in_sync_min.max(majority));
-        let mut removed: BTreeSet<_> = slow.iter().take(optional).map(|(node, _)| **node).collect();
+        let mut removed: BTreeSet<_> = slow.into_iter().take(optional).collect();
         for node in &removed {
-            self.0.entry(*node).or_insert(now);
+            self.0.entry(*node).or_insert(Removal {
+                trailed: now,
+                responded: now,
+            });
         }
-        removed.extend(self.0.keys().filter(|node| !in_sync.contains(node)));
+        let is_far_behind = |node: &&NodeId| !in_sync.contains(node) && speeds.contains_key(node);
+        removed.extend(self.0.keys().filter(is_far_behind));
         removed
     }
 }
@@ -77,7 +96,7 @@ mod tests {
     use super::*;
 
     /// Returns the removed nodes. The leader is node 0. A replica is `s`low, `t`rails in a flood,
-    /// is `l`ate, or `f`ast. A later replica has waited for longer.
+    /// is `l`ate, `f`ast, or silent (`-`). A later replica has waited for longer.
     fn removed(
         state: &mut Downgrades,
         keys: (Copies, usize, usize),
@@ -100,7 +119,10 @@ mod tests {
             };
             (node, speed)
         };
-        let speeds = (1..).zip(replicas.chars()).map(speed).collect();
+        let responding = (1..)
+            .zip(replicas.chars())
+            .filter(|(_, letter)| *letter != '-');
+        let speeds = responding.map(speed).collect();
         let in_sync = (0..=replicas.len() as u64).collect();
         let removed = state.update(&policy, majority, &in_sync, &speeds, now);
         removed.iter().map(NodeId::to_string).collect()
@@ -133,11 +155,15 @@ mod tests {
         // Columns: the second, the replica, and its removal with an adaptive and a fixed number.
         for (second, replica, expected) in [
             (0, "s", ["1", "1"]),
+            (4, "-", ["1", "1"]),
+            (5, "f", ["1", ""]),
             (20, "t", ["1", "1"]),
             (49, "f", ["1", ""]),
             (50, "l", ["1", "1"]),
             (51, "f", ["", ""]),
             (52, "l", ["", ""]),
+            (60, "s", ["1", "1"]),
+            (65, "-", ["", ""]),
         ] {
             let now = start + Duration::from_secs(second);
             let found = [

@@ -410,6 +410,8 @@ pub struct Replica {
     pub is_slow: bool,
     /// Whether the cause is the network.
     pub has_slow_link: bool,
+    /// Whether the member trails, for any cause, and the acknowledgement policy waits for it.
+    pub is_awaited: bool,
 }
 
 /// The part of the leader's log that a witness lacks.

@@ -303,6 +303,7 @@ async fn replica(node: &Reporting, status: &Status, replica: &ReplicaStatus) -> 
         wait_ms: speed.map(|speed| speed.wait.as_millis() as u64),
         bytes_per_second: speed.map(|speed| speed.bytes_per_second),
         is_slow: slow.is_some(),
+        is_awaited: cluster.acks.awaited().contains(&replica.node),
         has_slow_link: slow.is_some_and(|speed| speed.has_slow_link),
         name: name(replica.node),
         label: cluster.names.of(replica.node),

@@ -40,6 +40,10 @@ pub(super) fn amend(health: &mut Health, members: &[Member]) {
     let replicas: Vec<_> = measured(leader).collect();
     let slow = replicas.iter().filter(|replica| replica.is_slow);
     let slow = Names(slow.map(|replica| replica.label.clone()).collect());
+    let awaited = replicas
+        .iter()
+        .filter(|replica| replica.is_awaited && !replica.is_slow);
+    let awaited = Names(awaited.map(|replica| replica.label.clone()).collect());
     let mut findings = Vec::new();
     match replicas[..] {
         [only] if only.has_slow_link => {
@@ -47,6 +51,11 @@ pub(super) fn amend(health: &mut Health, members: &[Member]) {
         }
         _ if has_only_slow_links(leader) => findings.push(reasons::slow_leader(&leader.label)),
         _ if !slow.0.is_empty() => findings.push(reasons::slow_nodes(&slow)),
+        // If every replica trails, the cause can be a flood.
+        _ if (1..replicas.len()).contains(&awaited.0.len()) => {
+            findings.push(reasons::sends_wait(&awaited))
+        }
+        _ if !awaited.0.is_empty() => health.mention(reasons::sends_wait(&awaited)),
         // A flood also delays the forwarded sends.
         _ if leader.output_bytes_per_second >= SUPPORTED_RATE => {}
         _ => findings.extend(

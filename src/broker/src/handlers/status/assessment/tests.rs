@@ -313,7 +313,7 @@ fn a_node_is_bypassed_only_if_a_peer_names_a_leader_that_it_does_not_follow() {
 
 #[test]
 fn the_verdict_blames_the_slow_end_of_the_links() {
-    // Each follower is `f`ast, or has a slow `l`ink or a slow `d`isk.
+    // Each follower is `f`ast, makes sends `w`ait, or has a slow `l`ink or a slow `d`isk.
     for (letters, speeds, expected) in [
         (
             "Lff",
@@ -335,13 +335,24 @@ fn the_verdict_blames_the_slow_end_of_the_links() {
             "l",
             "degraded: n0 leads, 2 of 2 in sync; the link from n0 to n1 is slow",
         ),
+        (
+            "Lff",
+            "wf",
+            "degraded: n0 leads, 3 of 3 in sync; sends wait for n1",
+        ),
+        (
+            "Lf",
+            "w",
+            "healthy: n0 leads, 2 of 2 in sync; sends wait for n1",
+        ),
         ("Lff", "ff", "healthy: n0 leads, 3 of 3 in sync"),
     ] {
         let mut members = group(letters);
         let leader = members[0].report.as_mut().unwrap();
         for (replica, letter) in leader.replicas.iter_mut().zip(speeds.chars()) {
             replica.label = replica.name.clone();
-            replica.is_slow = letter != 'f';
+            replica.is_slow = "ld".contains(letter);
+            replica.is_awaited = letter == 'w';
             replica.has_slow_link = letter == 'l';
             replica.wait_ms = Some(if replica.is_slow { 900 } else { 0 });
         }

@@ -53,6 +53,7 @@ export default {
   await_catch_up: "在此期间不要停止其他节点。如果落后量没有减少，请在 {nodes} 上运行 `quorumlog doctor`。",
   resyncing: "{nodes} 正在重新同步",
   slow_nodes: "{nodes} 过慢",
+  sends_wait: "发送请求在等待 {nodes}",
   slow_leader: "{node} 到所有副本都过慢",
   slow_link: "从 {from} 到 {to} 的链路过慢",
   check_slow_nodes: "请检查网络是否丢包、带宽是否达到 40 Mbit/s，并检查磁盘（docs/guides/failover.md#slow-nodes）。",
