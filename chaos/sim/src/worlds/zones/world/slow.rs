@@ -110,6 +110,10 @@ impl World {
             }
             self.wait(10)?;
         }
+        // The caller may run the group further, which must not prolong a stall.
+        for &(from, to) in paths {
+            network.set_bandwidth(from, to, Some(self.narrow_bytes_per_ms()));
+        }
         Ok(())
     }
 
