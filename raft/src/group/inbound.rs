@@ -220,6 +220,7 @@ impl Inbound for RaftInbound {
             slowness: Slowness {
                 has_given_way: self.election.has_given_way(),
                 has_slow_disks: self.monitor.speeds.borrow().has_slow_disks(),
+                is_distant: self.connectivity.is_distant(),
             },
             contacts: self.connectivity.contacts(),
             accepts: self.disk_space.accepts(),

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::contact::LeaderContact;
 use crate::group::config::RaftConfig;
-use crate::group::gate::quorum::Quorum;
+use crate::group::gate::quorum::{Quorum, read_lease};
 use crate::peer::{Contacts, Link, Links, PeerStatus};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
@@ -225,6 +225,19 @@ impl Connectivity {
         let link = self.links.get(peer);
         let status = link.and_then(|link| link.recent_status(Duration::MAX));
         status.is_some_and(|status| status.slowness.has_given_way)
+    }
+
+    /// Returns whether the latest statuses of too many voters took longer than a read lease. An
+    /// election of this node would take several rounds, and cost more than a slow leader does.
+    pub(crate) fn is_distant(&self) -> bool {
+        let limit = read_lease(self.config.timers.election_max);
+        let view = self.view.borrow();
+        let links = view
+            .voters
+            .iter()
+            .filter_map(|voter| self.links.get(*voter));
+        let distant = links.filter(|link| link.activity.lock().status_time > limit);
+        !view.voters.is_empty() && distant.count() >= view.voters.len().div_ceil(2)
     }
 
     /// Returns whether `leader` has reported that it gave way, and has left `term`.

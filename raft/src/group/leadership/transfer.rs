@@ -91,6 +91,8 @@ struct Voter {
     is_avoided: bool,
     /// Whether the voter has recently resigned because of slow links.
     has_given_way: bool,
+    /// Whether its majority is too distant for its timers.
+    is_distant: bool,
     /// False for a witness, and for a voter that lacks entries of a leading witness. Such a voter
     /// counts only towards the successor's majority.
     can_lead: bool,
@@ -156,7 +158,7 @@ fn can_replace(others: &[Voter], majority: usize) -> bool {
     let mut eligible = others
         .iter()
         .filter(is_fresh)
-        .filter(|voter| voter.can_lead);
+        .filter(|voter| voter.can_lead && !voter.is_distant);
     eligible.any(|voter| voter.could_commit(others, majority) == Ok(Some(WriteKind::Messages)))
 }
 
@@ -256,6 +258,7 @@ impl Transfers {
                 can_lead: !status.is_witness && (!config.is_witness || Some(matched) >= last),
                 is_avoided: self.avoided.borrow().contains(&node),
                 has_given_way: status.slowness.has_given_way,
+                is_distant: status.slowness.is_distant,
             })
         };
         let answers = join_all(view.voters.iter().copied().map(ask)).await;
@@ -277,6 +280,7 @@ impl Transfers {
             matched: 0,
             is_avoided: false,
             has_given_way: false,
+            is_distant: false,
             can_lead: false,
         };
         choose(reason, leader, &others, view.voters.len() / 2 + 1)
@@ -320,7 +324,8 @@ mod tests {
 
     /// Parses voters such as `012F`: the nodes that it reaches, `F` for a full disk, and `+` for a
     /// longer log. `-` is a voter that has not reported. The first voter is the leader. `A`
-    /// marks an avoided voter, `G` a voter that has given way, and `W` a witness.
+    /// marks an avoided voter, `G` a voter that has given way, `D` a distant voter, and `W` a
+    /// witness.
     fn voters(text: &str) -> Vec<Voter> {
         let voter = |(node, word): (u64, &str)| Voter {
             node,
@@ -333,6 +338,7 @@ mod tests {
             matched: word.contains('+').into(),
             is_avoided: word.contains('A'),
             has_given_way: word.contains('G'),
+            is_distant: word.contains('D'),
             can_lead: !word.contains('W'),
         };
         (0..)
@@ -348,6 +354,7 @@ mod tests {
             ("012 012 012", true),
             ("012 012G 012", true),
             ("012 012G 012G", false),
+            ("012 012D 012D", false),
             ("012 012 012W", true),
             ("012 012G 012W", false),
             ("012 012 -", false),

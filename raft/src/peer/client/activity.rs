@@ -24,6 +24,8 @@ pub(crate) struct Activity {
     pub heartbeat: Option<Heartbeat>,
     /// The last time at which a status request, which needs no disk, was overdue.
     pub congested: Option<Instant>,
+    /// The time that the latest status request has taken.
+    pub status_time: Duration,
     /// The time and the size of the largest recent request.
     pub largest: Option<(Instant, u64)>,
 }

@@ -354,7 +354,9 @@ impl Link {
                 Some(frame) = hedged => Some(frame),
             }
         };
+        let sent = Instant::now();
         let frame = tokio::time::timeout(bound, first).await.ok()??;
+        self.activity.lock().status_time = sent.elapsed();
         let status = codec::decode_status(&frame.payload).ok()?;
         *self.status.lock() = Some((Instant::now(), status));
         Some(status)

@@ -45,17 +45,22 @@ pub(crate) struct Slowness {
     pub has_given_way: bool,
     /// Bit 1: the node leads, and its disk or that of a replica is slow.
     pub has_slow_disks: bool,
+    /// Bit 2: a majority of the voters is too distant for the node's timers.
+    pub is_distant: bool,
 }
 
 impl Slowness {
     pub(crate) fn to_byte(self) -> u8 {
-        u8::from(self.has_given_way) | u8::from(self.has_slow_disks) << 1
+        u8::from(self.has_given_way)
+            | u8::from(self.has_slow_disks) << 1
+            | u8::from(self.is_distant) << 2
     }
 
     pub(crate) fn from_byte(byte: u8) -> Slowness {
         Slowness {
             has_given_way: byte & 1 != 0,
             has_slow_disks: byte & 2 != 0,
+            is_distant: byte & 4 != 0,
         }
     }
 }

@@ -206,7 +206,7 @@ fn the_id_of_a_fencing_caller_is_frozen() {
 #[test]
 fn the_slowness_of_a_node_follows_the_frozen_fields_of_its_status() {
     let frozen = codec::encode_status(&status());
-    for byte in 1..4 {
+    for byte in 1..8 {
         let marked = PeerStatus {
             slowness: crate::peer::Slowness::from_byte(byte),
             ..status()
