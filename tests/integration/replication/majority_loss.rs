@@ -225,3 +225,27 @@ async fn a_leader_that_resumes_forwards_the_sends_in_its_sockets() {
         cluster.wait_serving().await;
     }
 }
+
+/// Such a leader never becomes ready. If each send waited for it, the retries of a Java client
+/// would end in a timeout instead of the refusal.
+#[apply(simulated)]
+async fn a_leader_that_loses_its_majority_at_its_election_refuses_without_a_wait() {
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
+    let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    let before: Vec<_> = followers
+        .iter()
+        .map(|at| cluster[*at].log().len())
+        .collect();
+    cluster.kill(&[leader]);
+    let winner = loop {
+        let has_won =
+            |at: &usize| cluster[followers[*at]].log()[before[*at]..].contains("role=Leader");
+        match (0..2).find(has_won) {
+            Some(at) => break at,
+            None => sleep(Duration::from_millis(1)).await,
+        }
+    };
+    cluster.kill(&[followers[1 - winner]]);
+    sleep(Duration::from_secs(3)).await;
+    assert_send_refused(&cluster, followers[winner], Duration::from_millis(300)).await;
+}

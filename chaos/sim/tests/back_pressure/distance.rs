@@ -101,7 +101,8 @@ fn a_flood_on_a_very_narrow_link_settles_into_definite_results() {
         };
         join_all((0..256).map(repeat)).await;
     });
-    group.run_for(10_000);
+    // Two leaders give way meanwhile, because they cannot know that all links are narrow.
+    group.run_for(20_000);
     let sends = paced(&mut group, LEADER, 100, 50, |_| send(100));
     group.join(&sends).assert_acknowledged_within(1500);
 }
