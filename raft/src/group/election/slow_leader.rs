@@ -76,11 +76,10 @@ impl SlowLeader {
         }
         if !self.give_way(&view).await {
             // The transfer may have completed late.
-            let leader = self.view().leader;
-            return leader.filter(|leader| *leader != view.node).ok_or(error);
+            return other_leader(&self.view()).ok_or(error);
         }
         let mut views = self.connectivity.view.clone();
-        let elected = views.wait_for(|next| next.leader.is_some_and(|leader| leader != next.node));
+        let elected = views.wait_for(|next| other_leader(next).is_some());
         let pause = GIVING_WAY_LEASES * self.connectivity.config.timers.election_max;
         let elected = timeout(pause, elected).await;
         let leader = elected.ok().and_then(|next| next.ok()?.leader);
@@ -96,7 +95,7 @@ impl SlowLeader {
         let can_be_replaced = self.transfers.can_be_replaced(view).await;
         // The statuses take time. This node may have won again after a failed transfer.
         let view = self.view();
-        if !can_be_replaced || view.leader.is_some_and(|leader| leader != view.node) {
+        if !can_be_replaced || other_leader(&view).is_some() {
             return false;
         }
         tracing::warn!(
@@ -107,6 +106,10 @@ impl SlowLeader {
         resign(&self.connectivity.raft, view.term).await;
         true
     }
+}
+
+fn other_leader(view: &View) -> Option<NodeId> {
+    view.leader.filter(|leader| *leader != view.node)
 }
 
 fn followers(view: &View) -> impl Iterator<Item = NodeId> {

@@ -31,10 +31,9 @@ impl Group {
             let Some(link) = links.get(node) else {
                 return *node == inner.config.node;
             };
-            let heard = link.lease_grant(term).map(|grant| grant.sent.elapsed());
             link.down_for().is_zero()
                 && (!link.is_rejecting(term) || sabotage::on(Sabotage::RejectingInSync))
-                && heard.is_some_and(|age| age < unreachable_after)
+                && link.has_granted_within(term, unreachable_after)
                 && self.behind(link, term) < rule.behind_max
         };
         let members = view.members.iter().copied();

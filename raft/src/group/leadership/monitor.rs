@@ -76,12 +76,12 @@ struct End {
 
 /// The measurements of a replica, or of the leader's own disk.
 #[derive(Default)]
-struct Copy {
+struct Measurements {
     current: Second,
     trend: Trend,
 }
 
-impl Copy {
+impl Measurements {
     fn observe(&mut self, wait: Option<Duration>, elapsed: Duration) {
         if let Some(wait) = wait {
             self.current.wait = self.current.wait.max(wait);
@@ -98,8 +98,8 @@ impl Copy {
 struct Leading {
     term: u64,
     ends: VecDeque<End>,
-    replicas: BTreeMap<NodeId, Copy>,
-    own: Copy,
+    replicas: BTreeMap<NodeId, Measurements>,
+    own: Measurements,
 }
 
 /// The counters at the start of the current second.
@@ -158,7 +158,7 @@ impl Monitor {
             if let Some(leading) = &mut leading {
                 if elapsed > tick + STARVED_AFTER {
                     leading.replicas.clear();
-                    leading.own = Copy::default();
+                    leading.own = Measurements::default();
                 }
                 self.sample(leading, now, elapsed);
             }
@@ -201,9 +201,7 @@ impl Monitor {
         leading.own.observe(own_wait, elapsed);
         let links = self.links.all();
         let counts = |link: &Link| {
-            let grant = link.lease_grant(term);
-            grant.is_some_and(|grant| now < grant.sent + RESPONDS_WITHIN)
-                && !link.is_rejecting(term)
+            link.has_granted_within(term, RESPONDS_WITHIN) && !link.is_rejecting(term)
         };
         let is_measured = |node: &NodeId| links.get(node).is_some_and(|link| counts(link));
         leading.replicas.retain(|node, _| is_measured(node));

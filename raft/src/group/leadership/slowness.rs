@@ -1,9 +1,10 @@
 //! The definition of a slow replica, as pure functions. `monitor` takes the measurements.
 //!
 //! A replica is *late* in a second in which its oldest missing entry gets older than the round trip
-//! plus [`WAIT_MAX`], plus the time of its largest request on a supported link. It is *slow* if it is late in each of four seconds, while the leader's whole
-//! output stays below [`SUPPORTED_RATE`]. Neither a flood on supported links nor an idle group is
-//! therefore slow. No timeout could replace this rule, because admission keeps every wait short.
+//! plus [`WAIT_MAX`], plus the time of its largest request on a supported link. It is *slow* if it
+//! is late in each of four seconds, while the leader's whole output stays below
+//! [`SUPPORTED_RATE`]. Neither a flood on supported links nor an idle group is therefore slow. No
+//! timeout could replace this rule, because admission keeps every wait short.
 //!
 //! The in-sync set, the resignation of a leader and the status all use this definition. Slowness
 //! never closes the gate, and never withholds a heartbeat: a trickle is better than nothing.

@@ -233,8 +233,7 @@ impl Transfers {
         is_elected.then_some(()).ok_or(TransferError::NotElected)
     }
 
-    /// Returns whether the other voters could elect a leader without this node, which has not
-    /// given way itself and could commit messages.
+    /// Returns whether a voter that has not given way could commit messages without this node.
     pub async fn can_be_replaced(&self, view: &View) -> bool {
         let others = self.others(view, |_| true).await;
         can_replace(&others, view.voters.len() / 2 + 1)
@@ -267,10 +266,7 @@ impl Transfers {
 
     async fn successor(&self, reason: Reason, view: &View) -> Result<NodeId, TransferError> {
         let lease = self.connectivity.config.timers.election_max;
-        let follows = |link: &Link| {
-            let grant = link.lease_grant(view.term);
-            grant.is_some_and(|grant| grant.sent.elapsed() < lease)
-        };
+        let follows = |link: &Link| link.has_granted_within(view.term, lease);
         let others = self.others(view, follows).await;
         let leader = Voter {
             node: view.node,

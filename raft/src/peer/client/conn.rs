@@ -157,7 +157,7 @@ impl Conn {
         }
     }
 
-    /// Forgets the latencies from before the previous call, because a path can become longer.
+    /// Drops the latencies from before the previous call, because a path can become longer.
     pub(crate) fn renew_round_trip(&self) {
         let recent = self.recent_trip_us.swap(u64::MAX, Ordering::Relaxed);
         if recent < u64::MAX {

@@ -447,6 +447,12 @@ impl Link {
             .filter(|grant| grant.term == term)
     }
 
+    /// Returns whether the peer has answered a request of `term` that is younger than `age_max`.
+    pub(crate) fn has_granted_within(&self, term: u64, age_max: Duration) -> bool {
+        let grant = self.lease_grant(term);
+        grant.is_some_and(|grant| grant.sent.elapsed() < age_max)
+    }
+
     /// Returns how much of the log the peer has acknowledged to this node as the leader of `term`.
     pub(crate) fn matched(&self, term: u64) -> Option<Matched> {
         let matched = *self.matched.borrow();

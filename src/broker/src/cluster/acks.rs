@@ -162,14 +162,17 @@ impl Acks {
         let now = Instant::now();
         if now >= cache.at + CACHE_TTL {
             cache.at = now;
-            let (policy, majority) = (&self.policy, self.majority());
+            let policy = &self.policy;
             let mut in_sync = self.group.in_sync(&InSync {
                 behind_max: policy.behind_max,
                 unreachable_after: policy.unreachable_after,
             });
             if policy.is_enabled {
-                let (speeds, downgrades) = (self.group.speeds().replicas, &mut cache.downgrades);
-                cache.slow = downgrades.update(policy, majority, &in_sync, &speeds, now);
+                let speeds = self.group.speeds().replicas;
+                cache.slow =
+                    cache
+                        .downgrades
+                        .update(policy, self.majority(), &in_sync, &speeds, now);
                 in_sync.retain(|node| !cache.slow.contains(node));
             }
             cache.in_sync = in_sync;

@@ -150,7 +150,10 @@ async fn assemble(
     quorumlog_raft::log::check_readable(&*env.files, &config.dir, options.level_max)
         .map_err(quorumlog_raft::StartError::from)?;
     let owner = quorumlog_raft::log::identity_in(&*env.files, &config.dir);
-    if owner.is_some_and(|owner| quorumlog_raft::log::is_rehearsal(&owner.group)) {
+    if owner
+        .as_ref()
+        .is_some_and(|owner| quorumlog_raft::log::is_rehearsal(&owner.group))
+    {
         rehearsal::check(&config)?;
     }
     data_dir::prepare(&*env.files, &config.dir)?;
@@ -160,7 +163,9 @@ async fn assemble(
         None
     };
 
-    voter_list::check_not_cloned(&config, &env).await?;
+    if let Some(owner) = &owner {
+        voter_list::check_not_cloned(&config, &env, owner).await?;
+    }
     controller_voters::locate(&mut config, &env).await?;
     let role_files = RoleFiles::new(&env, &config.dir);
     let mut history = role_files.take()?;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorumlog_config::{Config, check_address};
 use quorumlog_raft::env::{Env, Files};
-use quorumlog_raft::log::{AddressList, identity_in};
+use quorumlog_raft::log::{AddressList, Identity};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Group, NodeName, roll_call};
 use tokio::sync::watch;
@@ -45,7 +45,7 @@ fn configured(config: &Config) -> BTreeSet<String> {
     voters
 }
 
-/// Checks that the owner of this data directory does not run at an earlier address of the voters.
+/// Checks that the `owner` of this data directory does not run at an earlier address of the voters.
 ///
 /// A cloned group with new peer addresses elects its own leader, and registers under the original's
 /// `brokerName`. It would then receive the original's sends. Without a name server, it is harmless.
@@ -53,10 +53,11 @@ fn configured(config: &Config) -> BTreeSet<String> {
 /// # Errors
 ///
 /// Fails if a process with this node's identity and with data answers a roll call.
-pub(super) async fn check_not_cloned(config: &Config, env: &Env) -> Result<(), StartError> {
-    let Some(owner) = identity_in(&*env.files, &config.dir) else {
-        return Ok(());
-    };
+pub(super) async fn check_not_cloned(
+    config: &Config,
+    env: &Env,
+    owner: &Identity,
+) -> Result<(), StartError> {
     if config.name_servers.is_empty() || sabotage::on(Sabotage::CloneRegisters) {
         return Ok(());
     }

@@ -24,7 +24,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Downgrades(BTreeMap<NodeId, Removal>);
 
-/// The last times at which a removed replica trailed or was silent, and at which it responded.
+/// The last times at which a removed replica trailed or was unresponsive, and at which it responded.
 struct Removal {
     trailed: Instant,
     responded: Instant,
@@ -61,7 +61,7 @@ impl Downgrades {
             Copies::AtMost(copies) => (copies, false),
             Copies::AllInSync => (usize::MAX, false),
         };
-        // With a fixed number, each send without the replica fails. It therefore returns at once.
+        // With a fixed number, each send without the replica fails, so it returns immediately.
         let is_slow = |node: &NodeId| {
             let speed = speeds.get(node);
             let stays_out = !is_fixed || speed.is_none_or(|speed| speed.is_late);
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     /// Returns the removed nodes. The leader is node 0. A replica is `s`low, `t`rails in a flood,
-    /// is `l`ate, `f`ast, or silent (`-`). A later replica has waited for longer.
+    /// is `l`ate, `f`ast, or unresponsive (`-`). A later replica has waited for longer.
     fn removed(
         state: &mut Downgrades,
         keys: (Copies, usize, usize),

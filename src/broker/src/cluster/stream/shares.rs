@@ -228,7 +228,7 @@ impl Path {
 
     /// Records that a write, which got its number at `sent`, has missed its deadline.
     pub fn record_expiry(&mut self, sent: Instant, now: Instant) {
-        // An election or a client's short deadline says nothing about the capacity.
+        // An election or a client's short deadline is no measure of the capacity.
         let has_same_leader = self.leader.is_some_and(|(_, since)| since <= sent);
         if !has_same_leader
             || now - sent < TRANSIT_TIME / 2
