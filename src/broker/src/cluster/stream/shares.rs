@@ -273,8 +273,10 @@ impl Path {
 
     /// Returns the time before its deadline at which a write without room is refused.
     pub fn transit_time(&self, now: Instant) -> Duration {
-        // Outside an overload, one long pause would refuse the whole backlog behind it.
-        let sample = self.valid_sample(now).filter(|_| self.is_overloaded(now));
+        // Outside an overload, one long pause would refuse the whole backlog behind it. So would an
+        // expiry, whose time shows only the deadline.
+        let shows_queue = |sample: &Sample| sample.bytes > 0 && self.is_overloaded(now);
+        let sample = self.valid_sample(now).filter(shows_queue);
         let latency = sample.map(|sample| sample.latency);
         let time = latency.unwrap_or_default().mul_f64(TRANSIT_FACTOR);
         time.clamp(TRANSIT_TIME, TRANSIT_TIME_MAX)
