@@ -362,6 +362,8 @@ registry! {
     ExpiryIgnored = "expiry-ignored";
     /// The measured round trip of a connection never rises.
     RoundTripFixed = "round-trip-fixed";
+    /// The stream after a timeout has the same timeout.
+    RetryTimeoutFixed = "retry-timeout-fixed";
     /// A candidate yields in every round of its pre-votes.
     YieldsAgain = "yields-again";
     /// A log continues every shorter backup with its generation and its log id.

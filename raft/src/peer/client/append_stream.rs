@@ -44,6 +44,9 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 /// The time that a request needs at the measured rate postpones the timeouts, if it is in this
 /// range. The stream of a narrow link would otherwise repeat its first request for ever.
 const DRAIN_TIMES: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(10);
+/// Replaces [`DEAD_AFTER`] until a retry has its first response. Its requests wait behind those that
+/// have timed out, so with the same timeout a large entry would be repeated for ever.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a stream waits for a connection before it reports the replica as unreachable.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 /// Maximum delay of an empty request that only carries a new commit index.
@@ -91,6 +94,8 @@ struct AppendStream<S: Stream> {
     bytes_in_flight: usize,
     /// Time of the last response, or the last time at which no request was in flight.
     progress: Instant,
+    /// The time without progress after which the stream fails.
+    timeout: Duration,
 }
 
 /// Sends the requests from `input` and yields their responses in order. The stream ends after the
@@ -144,7 +149,12 @@ where
             .flatten()
             .ok_or_else(|| unreachable(link.down()))?;
         conn.progress.stream.fetch_max(id, Ordering::AcqRel);
+        let is_retry = link.activity.lock().unanswered.is_some();
         Ok(AppendStream {
+            timeout: match is_retry && !sabotage::on(Sabotage::RetryTimeoutFixed) {
+                true => RETRY_TIMEOUT,
+                false => DEAD_AFTER,
+            },
             link,
             conn,
             id,
@@ -167,7 +177,7 @@ where
             let holds = self.held.is_some();
             let has_rest = self.held.as_ref().is_some_and(Held::has_entries);
             let takes = room && !has_rest && !self.input_ended;
-            let stalled_at = self.progress + DEAD_AFTER;
+            let stalled_at = self.progress + self.timeout;
             tokio::select! {
                 biased;
                 answer = front(&mut self.in_flight), if !self.in_flight.is_empty() => {
@@ -197,8 +207,8 @@ where
                 }
                 _ = tokio::time::sleep_until(stalled_at), if !self.in_flight.is_empty() => {
                     let quiet = self.conn.progress.since_bulk_written();
-                    if quiet >= DEAD_AFTER {
-                        let ms = DEAD_AFTER.as_millis();
+                    if quiet >= self.timeout {
+                        let ms = self.timeout.as_millis();
                         let text = format!("no response to an append request for {ms} ms");
                         return Some(Err(unreachable(text)));
                     }
@@ -304,7 +314,7 @@ where
             .pop_front()
             .expect("a response has a request");
         self.bytes_in_flight -= sent.bytes;
-        self.progress = Instant::now();
+        (self.progress, self.timeout) = (Instant::now(), DEAD_AFTER);
         let frame = answer.map_err(unreachable)?;
         if frame.kind == Kind::Failed
             && let Some(last) = sent.last

@@ -226,18 +226,14 @@ impl World {
             Fault::Transfer => self
                 .ask(self.clients.clone().elect(leader, followers[0]))
                 .map(drop),
-            Fault::BlackHole { followers: count } => {
-                let network = self.voters.simulation.network.clone();
-                for follower in &followers[..count] {
-                    network.set_black_hole(leader, *follower, Some(PACKET_BYTES_MAX));
-                }
-                self.wait(OUTAGE_MS)?;
-                for follower in followers {
-                    network.set_black_hole(leader, follower, None);
-                }
-                let sent = self.clients.sent.borrow();
-                rules::check_leader_works(&sent, settled_ms, self.voters.leader)
-            }
+            // Giving way also ends this fault, but each node does so only once.
+            Fault::BlackHole { followers: 2 } if self.plan.load == Load::Steady => (0..NODES)
+                .try_for_each(|_| {
+                    self.drop_large_packets(2)?;
+                    self.catch_up()?;
+                    self.wait(DEADLINE_MS)
+                }),
+            Fault::BlackHole { followers: count } => self.drop_large_packets(count),
             Fault::Slow(fault) => self.slow_down(fault),
             Fault::StuckDisks => self.stall_disks(&followers),
             Fault::StuckLeaderDisk => {
@@ -266,6 +262,22 @@ impl World {
                 rules::check_refusals(&self.clients.sent.borrow(), refused_ms)
             }
         }
+    }
+
+    /// Puts a black hole on the links from the leader to `count` followers.
+    fn drop_large_packets(&mut self, count: usize) -> Verdict {
+        let (leader, followers) = (self.voters.leader, self.followers());
+        let settled_ms = self.now_ms() + SETTLED_MS;
+        let network = self.voters.simulation.network.clone();
+        for follower in &followers[..count] {
+            network.set_black_hole(leader, *follower, Some(PACKET_BYTES_MAX));
+        }
+        self.wait(OUTAGE_MS)?;
+        for follower in followers {
+            network.set_black_hole(leader, follower, None);
+        }
+        let sent = self.clients.sent.borrow();
+        rules::check_leader_works(&sent, settled_ms, self.voters.leader)
     }
 
     fn stall_disks(&mut self, nodes: &[Machine]) -> Verdict {
