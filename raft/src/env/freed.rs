@@ -2,6 +2,15 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The bytes that this process has preallocated. A new segment would hide the space of a deleted one.
+static ALLOCATED: AtomicU64 = AtomicU64::new(0);
+
+/// Records that this process has preallocated `bytes`.
+pub(super) fn note_allocation(bytes: u64) {
+    ALLOCATED.fetch_add(bytes, Ordering::Relaxed);
+}
 
 /// The effect of deleted files on the free space of their file system, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,7 +46,10 @@ pub(super) fn gain(
     step: impl FnOnce() -> io::Result<()>,
 ) -> io::Result<u64> {
     let dir = path.parent().unwrap_or(path);
+    let allocated = ALLOCATED.load(Ordering::Relaxed);
     let before = free_bytes(dir).unwrap_or(u64::MAX);
     step()?;
-    Ok(free_bytes(dir).unwrap_or(0).saturating_sub(before))
+    let after = free_bytes(dir).unwrap_or(0);
+    let taken = ALLOCATED.load(Ordering::Relaxed) - allocated;
+    Ok(after.saturating_add(taken).saturating_sub(before))
 }

@@ -3,6 +3,9 @@
 //! A file system that is mounted with `discard` passes the blocks of a deleted file to the device,
 //! which can delay all fsyncs meanwhile. Truncating the file in steps keeps each delay short.
 //!
+//! Btrfs frees space only when it commits a transaction, by default every 30 s. Steps would gain
+//! nothing there, and retention must know the effect of a deletion. It therefore forces that commit.
+//!
 //! # Safety
 //!
 //! A truncation must not affect a hard link or an open handle, such as that of a running backup.
@@ -25,6 +28,8 @@ const STEP_BYTES: u64 = 1 << 20;
 /// The longest wait for the readers of a deleted file. A paused scrub closes the file sooner.
 /// After this wait, the last reader frees the whole file.
 const READERS_WAIT: Duration = Duration::from_secs(1);
+/// `BTRFS_SUPER_MAGIC` of statfs(2).
+const BTRFS: u32 = 0x9123_683e;
 
 /// Opens a file. A segment file is protected from [`remove`]'s truncation until it is closed.
 pub(super) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
@@ -48,8 +53,25 @@ pub(super) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
 pub(super) fn remove(files: &dyn Files, path: &Path, is_gradual: bool) -> io::Result<Freed> {
     // The length would overstate a sparse or compressed file. `st_blocks` counts 512 bytes.
     let allocated = path.symlink_metadata()?.blocks() * 512;
-    let file = is_gradual.then(|| OpenOptions::new().read(true).write(true).open(path));
     let free_bytes = |dir: &Path| files.free_bytes(dir);
+    let dir = File::open(path.parent().unwrap_or(path))?;
+    if rustix::fs::fstatfs(&dir).is_ok_and(|found| found.f_type as u32 == BTRFS) {
+        // The last reader would free the file after the commit.
+        if is_gradual {
+            let _ = File::open(path).and_then(|file| lock_exclusively(&file, READERS_WAIT));
+        }
+        let returned = gain(free_bytes, path, || {
+            std::fs::remove_file(path)?;
+            // Without the commit, the space returns later.
+            let _ = rustix::fs::syncfs(&dir);
+            Ok(())
+        })?;
+        return Ok(Freed {
+            allocated,
+            returned,
+        });
+    }
+    let file = is_gradual.then(|| OpenOptions::new().read(true).write(true).open(path));
     let mut returned = gain(free_bytes, path, || std::fs::remove_file(path))?;
     if let Some(Ok(file)) = file {
         // After an error, closing the file frees the rest.

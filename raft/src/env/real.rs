@@ -212,7 +212,10 @@ impl LogFile for RealFile {
         }
         loop {
             match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), from, len - from) {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    super::freed::note_allocation(len - from);
+                    return Ok(());
+                }
                 Err(Errno::INTR) => {}
                 // Without `fallocate`, use a sparse file. It also reads as zeros, but is slower to
                 // write.

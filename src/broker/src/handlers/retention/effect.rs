@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use super::limits::other_data_voters;
 use crate::handlers::context::Context;
 
-/// The time in which a file system returns the space of a deleted file. Btrfs takes 30 s.
+/// The time in which a file system returns the space of a deleted file in the background.
 const RETURN_WAIT: Duration = Duration::from_secs(40);
 /// At least one part in this many of the deleted bytes must return.
 const RETURN_DIVISOR: u64 = 3;

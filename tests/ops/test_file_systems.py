@@ -1,0 +1,61 @@
+"""Forced deletion with default keys on file systems that free space in different ways."""
+
+import shutil
+import time
+
+import pytest
+
+from harness.groups import no_mode
+from harness.load import Producer, sending
+from harness.processes import run
+
+MIB = 1 << 20
+SEND_BYTES = 128 << 10
+BYTES_PER_SECOND = 6 * MIB
+LOG_BYTES = 640 * MIB
+
+
+def load(node, seconds, rate):
+    producer = Producer(node.address, "bulk", SEND_BYTES, gap=lambda: SEND_BYTES / rate)
+    with sending(producer):
+        time.sleep(seconds)
+    return [result.error for result in producer.results if result.error]
+
+
+@pytest.fixture(params=["ext4", "xfs", "btrfs"])
+def node(request, groups, out):
+    """Starts a broker with a log of 640 MiB, on a disk of 8 GiB."""
+    group = groups.prepare(1, mode=no_mode)
+    [node] = group.nodes
+    image = out / "image"
+    run("truncate", "--size=8G", image)
+    run(f"mkfs.{request.param}", "-q", *["-m0"] * (request.param == "ext4"), image)
+    run("mount", "--mkdir", "-o", "loop", image, node.store.parent)
+    image.unlink()
+    group.start().wait_for("healthy")
+    group.create_topic("bulk", queues=1)
+    while node.report()["end_position"] < LOG_BYTES:
+        load(node, 1, 64 * MIB)
+    return node
+
+
+def fill(node):
+    """Raises the disk usage to the threshold of forced deletion."""
+    disk = shutil.disk_usage(node.store)
+    run("fallocate", f"--length={disk.free - disk.total * 15 // 100}", node.store.parent / "other")
+
+
+def test_deletion_keeps_up_with_the_producers(node):
+    fill(node)
+    errors = load(node, 180, BYTES_PER_SECOND)
+    assert not errors, f"{len(errors)} refusals: {errors[-1]}"
+    assert node.report()["first_position"] > LOG_BYTES
+
+
+def test_deletion_stops_while_links_keep_the_space(node):
+    run("cp", "-al", node.store / "log", node.store.parent / "links")
+    fill(node)
+    load(node, 60, BYTES_PER_SECOND)
+    report = node.report()
+    assert 0 < report["first_position"] < LOG_BYTES / 4
+    assert report["deletion_effect"] == "frees_nothing"
