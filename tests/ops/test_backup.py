@@ -348,6 +348,29 @@ def test_a_change_during_the_upload_and_damage_fail_the_backup(groups, out):
     assert not (out / "store/linked").exists() and not schedule.verified()
 
 
+def test_the_runbooks_copy_of_a_partly_read_backup_restores(groups, options, out):
+    node = start_broker(groups)
+    linked, copy = out / "store/linked", out / "store/copy"
+    sent = send(node, 20)
+    assert "is a verified backup" in quorumlog("backup --link", node.store, linked)
+    run("rsync", "-a", "--delete", f"{linked}/", copy)
+    shutil.rmtree(linked)
+    # Damage in the medium does not change the modification time.
+    first = node.segments()[0]
+    before = first.stat()
+    with open(first, "r+b") as segment:
+        os.pwrite(segment.fileno(), b"damage", MIB)
+    os.utime(first, ns=(before.st_atime_ns, before.st_mtime_ns))
+    sent += send(node, 10)
+    text = quorumlog("backup --link --earlier-links", copy / "links", node.store, linked)
+    assert "partly verified" in text and "were not read again" in text
+    run("rsync", "-a", "--delete", f"{linked}/", copy)
+    node.kill()
+    group = empty_group(options.binary, out, 1, mode=no_mode, **SMALL_SEGMENTS)
+    quorumlog("recover --yes -c", group.nodes[0].file, "--from", copy)
+    assert stored(group.start()) == sent
+
+
 def test_later_damage_reaches_no_snapshot_after_a_change_of_the_host_name(groups, options, out):
     node = start_broker(groups)
     schedule = Schedule(out, node, repository=str(out / "store"), keep=1)

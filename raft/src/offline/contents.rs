@@ -31,6 +31,8 @@ pub struct Contents {
     pub last: EntryId,
     /// Total size of the retained entries in bytes.
     pub bytes: u64,
+    /// The part of `bytes` that was not read, because an earlier linked backup has verified it.
+    pub unread_bytes: u64,
     /// Whether the node had not finished a resync, so that it may lack most of the group's log.
     pub was_resyncing: bool,
     /// The newest membership in the log.
@@ -190,6 +192,7 @@ pub(super) fn verify(
         identity,
         last: last.ok_or_else(|| OfflineError::NoLog(dir.into()))?,
         bytes: start.saturating_sub(retained) + read,
+        unread_bytes: start.saturating_sub(retained),
         was_resyncing: has(files, dir, RESYNC_MARKER)?,
         members: members.unwrap_or_default(),
         kept: commits.map_or(last, |all| last_proven(&term_ends, &all).max(purged)),

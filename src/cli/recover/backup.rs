@@ -131,12 +131,25 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
         _ => summary.end(),
     };
     let to = to.display();
+    let unread = summary.log.unread_bytes;
+    let kind = if unread == 0 {
+        "verified"
+    } else {
+        "partly verified"
+    };
     let mut text = format!(
-        "{to} is a verified backup of {}: {} bytes up to {end}.\n{age}.\nTo restore it, run \
+        "{to} is a {kind} backup of {}: {} bytes up to {end}.\n{age}.\nTo restore it, run \
          `quorumlog recover -c FILE --from {to}` as the user of the node, who must be able to read \
          it.",
         summary.log.identity, summary.log.bytes,
     );
+    if unread > 0 {
+        text += &format!(
+            "\nIts first {unread} bytes were not read again, and may have been damaged since. Copy \
+             it onto the earlier copy with a tool that skips unchanged files, such as `rsync -a \
+             --delete`. For a copy into a new directory, omit --earlier-links."
+        );
+    }
     if args.link {
         text += &format!(
             "\nIts links keep deleted segments on the node's disk. Copy it to another machine, \
