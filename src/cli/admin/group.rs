@@ -3,6 +3,7 @@
 pub(crate) mod clients;
 mod losses;
 mod manage;
+pub(super) mod protection;
 mod prune;
 mod reset;
 
@@ -10,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_protocol::body::MessageQueue;
 use quorumlog_protocol::body::stats::Progress;
-use quorumlog_protocol::names::{is_retry_topic, is_system_group};
+use quorumlog_protocol::names::is_retry_topic;
 use serde::Serialize;
 
+use self::protection::Protection;
 use super::broker::{Broker, lag, no_such_topic};
 use super::cluster::{Cluster, Common, InGroup, PerGroup, Total};
 use super::dead_letter;
@@ -97,38 +99,27 @@ pub(crate) fn run(command: GroupCommand) -> Result<(), CliError> {
     }
 }
 
-/// The topics of one consumer group, in all broker groups.
-#[derive(Default, Serialize)]
-struct Subscription {
-    /// The topics that the group consumes, without retry topics.
-    topics: BTreeSet<String>,
-    /// The topics whose unread messages the group keeps.
-    keep_unread: BTreeSet<String>,
-}
-
-/// Returns the subscriptions of all consumer groups, or of the group `only`.
+/// Returns the topics that each consumer group consumes in any broker group, without retry topics.
+/// With `only`, the other groups are omitted.
 fn subscriptions(
     cluster: &Cluster,
     only: Option<&str>,
-) -> Result<BTreeMap<String, Subscription>, CliError> {
+) -> Result<BTreeMap<String, BTreeSet<String>>, CliError> {
     let in_group = |broker: &Broker| {
-        let mut groups = Vec::new();
-        for (group, config) in broker.group_configs()? {
-            if !is_system_group(&group) && only.is_none_or(|only| only == group) {
-                let queues = broker.progress(&group, None)?;
-                groups.push((group, queues, manage::protected_topics(&config)));
-            }
-        }
-        Ok(groups)
+        let mut groups = broker.groups()?;
+        groups.retain(|group| only.is_none_or(|only| only == group));
+        let with_queues = |group: String| Ok((broker.progress(&group, None)?, group));
+        groups
+            .into_iter()
+            .map(with_queues)
+            .collect::<Result<Vec<_>, _>>()
     };
-    let mut all = BTreeMap::<_, Subscription>::new();
+    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
     let answers = cluster.ask(in_group)?.into_iter();
-    for (group, queues, protected) in answers.flat_map(|(_, groups)| groups) {
+    for (queues, group) in answers.flat_map(|(_, groups)| groups) {
         let topics = queues.into_iter().map(|(queue, _)| queue.topic);
         let topics = topics.filter(|topic| !is_retry_topic(topic));
-        let subscription = all.entry(group).or_default();
-        subscription.topics.extend(topics);
-        subscription.keep_unread.extend(protected);
+        all.entry(group).or_default().extend(topics);
     }
     Ok(all)
 }
@@ -151,14 +142,18 @@ struct GroupRow {
     /// `None` if the group has no offsets.
     lag: Option<Total>,
     dead_letters: Option<Total>,
+    topics: BTreeSet<String>,
     #[serde(flatten)]
-    subscription: Subscription,
+    protection: Protection,
 }
 
 fn list(cluster: &Cluster) -> Result<(), CliError> {
     let mut rows = Vec::new();
-    for (group, subscription) in subscriptions(cluster, None)? {
-        let queues = cluster.ask(|broker| broker.progress_with(&group, &subscription.topics))?;
+    let mut protections = protection::of_groups(cluster)?;
+    for (group, topics) in subscriptions(cluster, None)? {
+        let protection = protections.remove(&group).unwrap_or_default();
+        protection.warn_of_gaps(&group);
+        let queues = cluster.ask(|broker| broker.progress_with(&group, &topics))?;
         let has_offsets = queues.iter().any(|(_, queues)| !queues.is_empty());
         let lag = has_offsets.then(|| cluster.total(total_lag(&queues)));
         let consumers = consumers(cluster, &group)?;
@@ -168,12 +163,13 @@ fn list(cluster: &Cluster) -> Result<(), CliError> {
             consumers,
             lag,
             dead_letters: dead,
-            subscription,
+            topics,
+            protection,
         });
     }
     let empty = format!("no consumer groups yet. {GROUP_CREATION_HINT}");
     let mut columns = vec!["group", "consumers", "lag", "dead_letters", "topics"];
-    let is_protected = |row: &GroupRow| !row.subscription.keep_unread.is_empty();
+    let is_protected = |row: &GroupRow| !row.protection.keep_unread.is_empty();
     if rows.iter().any(is_protected) {
         columns.push("keep_unread");
     }
@@ -187,10 +183,7 @@ fn selected_topics(
     Which { group, topic, .. }: &Which,
 ) -> Result<BTreeSet<String>, CliError> {
     let topics = match topic {
-        None => {
-            let subscription = subscriptions(cluster, Some(group))?.remove(group);
-            subscription.map(|subscription| subscription.topics)
-        }
+        None => subscriptions(cluster, Some(group))?.remove(group),
         Some(topic) => {
             let exists = cluster.ask(|broker| Ok(broker.groups()?.contains(group)))?;
             let exists = exists.iter().any(|(_, exists)| *exists);

@@ -16,6 +16,7 @@ use quorumlog_protocol::names::TOOLS_GROUP;
 
 use super::broker::{Broker, lag, no_such_topic};
 use super::cluster::{Cluster, Common, PerGroup};
+use super::group::protection;
 use super::output::{cell, counted, to_json};
 use crate::CliError;
 use crate::args::when;
@@ -115,6 +116,12 @@ fn read_in_sessions(args: &ReadArgs) -> Result<(), CliError> {
         let mut has_connected = false;
         let result = args.common.run(|cluster| {
             has_connected = true;
+            if let Some(group) = &args.group
+                && names::dlq_owner(&args.topic).is_some()
+                && reading.offsets.is_empty()
+            {
+                protection::warn_of_reader(cluster, group, &args.topic);
+            }
             read(cluster, args, &mut reading)
         });
         if reading.is_finished(args) || reading.offsets.is_empty() {

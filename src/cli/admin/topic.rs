@@ -16,6 +16,7 @@ use serde_json::json;
 use self::settings::{MessageType, UpdateArgs, permission};
 use super::broker::{Broker, lag, messages, no_such_topic};
 use super::cluster::{Cluster, Common, InGroup, PerGroup, Total};
+use super::group::protection;
 use super::output::{NO_EFFECT, counted, time};
 use crate::CliError;
 use crate::args::Confirm;
@@ -301,8 +302,16 @@ fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliErro
     let mut found = find(cluster, name, absent)?;
     cluster.require_all()?;
     let count = message_count(&found);
-    let plan = json!({"topic": name, "messages": count});
-    let action = format!("delete topic {name} with {}", counted(count, "message"));
+    let mut plan = json!({"topic": name, "messages": count});
+    let mut action = format!("delete topic {name} with {}", counted(count, "message"));
+    // The user may lack the right to list the groups.
+    let mut keepers = protection::of_groups(cluster).unwrap_or_default();
+    keepers.retain(|_, protection| protection.topics().any(|topic| topic == name));
+    let keepers = Vec::from_iter(keepers.into_keys());
+    if !keepers.is_empty() {
+        action += &format!(", although it is protected for {}", keepers.join(", "));
+        plan["protected_groups"] = keepers.into();
+    }
     if !cluster.confirm(confirm, &found, &plan, &action)? {
         return Ok(());
     }

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use quorumlog_broker::import::tables::{GroupTable, TopicTable};
-use quorumlog_protocol::attributes::{KEEP_UNREAD, MESSAGE_TYPE, PRIORITY_FACTOR, percentage};
+use quorumlog_protocol::attributes::{
+    KEEP_UNREAD, MESSAGE_TYPE, PRIORITY_FACTOR, percentage, topic_list,
+};
 use quorumlog_protocol::body::TopicSettings;
 use quorumlog_protocol::names;
 use serde::Serialize;
@@ -165,10 +167,32 @@ impl<'a> Comparison<'a> {
 
     /// Returns the differences, sorted by kind and name.
     pub fn differences(&self) -> Vec<Difference> {
-        self.0
-            .iter()
-            .flat_map(|((kind, name), profiles)| compare(kind, name, profiles))
-            .collect()
+        let all = self.0.iter();
+        all.flat_map(|((kind, name), profiles)| {
+            compare(kind, name, &self.with_unprotected(profiles))
+        })
+        .collect()
+    }
+
+    /// Adds the broker groups that have a kept topic, but not the consumer group that keeps it.
+    fn with_unprotected(
+        &self,
+        profiles: &BTreeMap<&'a str, Profile>,
+    ) -> BTreeMap<&'a str, Profile> {
+        let mut all = profiles.clone();
+        for profile in profiles.values() {
+            let lists = profile.get(KEEP_UNREAD).into_iter();
+            let topics = lists.flat_map(|list| topic_list(list));
+            let holders = topics.filter_map(|topic| self.0.get(&(TOPIC, topic.to_string())));
+            for broker in holders.flat_map(BTreeMap::keys) {
+                all.entry(broker).or_insert_with(|| {
+                    let mut absent = profile.clone();
+                    absent.remove(KEEP_UNREAD);
+                    absent
+                });
+            }
+        }
+        all
     }
 }
 

@@ -5,6 +5,7 @@ mod daily;
 mod dead_letters;
 mod how_to;
 mod moves;
+mod protection;
 mod upgrades;
 
 use std::process::Stdio;

@@ -71,7 +71,7 @@ impl SettingsCommand {
 }
 
 /// The settings of one node.
-pub(super) struct BrokerSettings {
+pub(in crate::admin) struct BrokerSettings {
     effective: Values,
     /// The keys that were set at run time, each with the value of the file or the default.
     overridden: Values,

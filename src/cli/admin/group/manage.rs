@@ -1,13 +1,18 @@
 //! The `quorumlog group` commands that create, show, update and delete a consumer group.
 
+use std::collections::BTreeSet;
+
+use quorumlog_api::reasons;
 use quorumlog_broker::client::Request;
 use quorumlog_protocol::attributes::{self, KEEP_UNREAD, PRIORITY_FACTOR, Scope, has_effect};
+use quorumlog_protocol::body::connections::CONFLICTING_TOPICS;
 use quorumlog_protocol::body::groups::GroupSettings;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::protection;
 use crate::CliError;
 use crate::admin::broker::{Broker, lag, messages, no_such_topic};
 use crate::admin::cluster::{Cluster, Common, PerGroup};
@@ -209,13 +214,6 @@ fn config_of(broker: &Broker, group: &str) -> Result<Option<Value>, CliError> {
     Ok(broker.group_configs()?.remove(group))
 }
 
-/// Returns the topics whose unread messages a group with this configuration keeps.
-pub(super) fn protected_topics(config: &Value) -> Vec<String> {
-    let attributes = attributes_of(config, true);
-    let topics = kept_topics(&attributes).into_iter();
-    topics.map(String::from).collect()
-}
-
 fn settings_of(broker: &Broker, group: &str) -> Result<Option<Settings>, CliError> {
     Ok(config_of(broker, group)?.as_ref().and_then(only_settings))
 }
@@ -246,12 +244,24 @@ struct GroupOutput<'a> {
     group: &'a str,
     settings: Settings,
     attributes_without_effect: Settings,
+    /// `None` if the members cannot be listed.
+    conflicting_topics: Option<Vec<String>>,
+}
+
+/// Returns the topics for which the members of a group have long had different filters.
+fn conflicting_topics(broker: &Broker, group: &str) -> Option<Vec<String>> {
+    let topics = broker.consumer_connections(group).ok()?[CONFLICTING_TOPICS].clone();
+    Some(serde_json::from_value(topics).unwrap_or_default())
 }
 
 fn show(cluster: &Cluster, group: &str) -> Result<(), CliError> {
     let (mut objects, mut rows) = (Vec::new(), Vec::new());
     let found = cluster.find(|broker| config_of(broker, group), no_such_group(group))?;
+    let conflicts = cluster.ask(|broker| Ok(conflicting_topics(broker, group)))?;
     for (broker, config) in found {
+        let own = conflicts
+            .iter()
+            .find(|(other, _)| other.group.name == broker.group.name);
         let settings = only_settings(&config).unwrap_or_default();
         let ineffective = attributes_of(&config, false);
         let row =
@@ -267,8 +277,22 @@ fn show(cluster: &Cluster, group: &str) -> Result<(), CliError> {
             group,
             settings,
             attributes_without_effect: ineffective,
+            conflicting_topics: own.and_then(|(_, topics)| topics.clone()),
         };
         objects.push(cluster.row(broker, object));
+    }
+    if let Some(protection) = protection::of_groups(cluster)?.get(group) {
+        protection.warn_of_gaps(group);
+    }
+    for topic in conflicts
+        .iter()
+        .flat_map(|(_, topics)| topics.iter().flatten())
+        .collect::<BTreeSet<_>>()
+    {
+        eprintln!(
+            "warning: {}",
+            reasons::filters_conflict(format!("{group} ({topic})"))
+        );
     }
     let text = cluster.table(&["broker", "key", "value"], &rows, "no settings");
     cluster.print(&objects, &text)
@@ -297,6 +321,9 @@ fn may_apply(
     confirm: Confirm,
 ) -> Result<bool, CliError> {
     check_protection(cluster, group, settings)?;
+    if !kept_topics(settings).is_empty() {
+        protection::warn_of_dead_letters(cluster, group);
+    }
     let plan = json!({"group": group, "settings": settings});
     let drops_messages = plan["settings"]["retryQueueNums"] == 0;
     let mut action = format!("give group {group} the settings {}", plan["settings"]);
@@ -387,17 +414,19 @@ struct Holdings {
     lag: i64,
     /// The number of messages in the dead-letter topic.
     dead_letters: i64,
+    is_protected: bool,
 }
 
 fn holdings(broker: &Broker, group: &str) -> Result<Option<Holdings>, CliError> {
-    if settings_of(broker, group)?.is_none() {
+    let Some(settings) = settings_of(broker, group)? else {
         return Ok(None);
-    }
+    };
     let topic = names::dlq_topic(group);
     let queues = broker.find_topic(&topic)?.map(|_| broker.queues(&topic));
     Ok(Some(Holdings {
         lag: lag(&broker.progress(group, None)?),
         dead_letters: queues.transpose()?.iter().flatten().map(messages).sum(),
+        is_protected: !kept_topics(&settings).is_empty(),
     }))
 }
 
@@ -417,12 +446,15 @@ fn require_idle(cluster: &Cluster, group: &str) -> Result<(), CliError> {
 fn describe(group: &str, found: &PerGroup<'_, Holdings>) -> (Value, String) {
     let lag: i64 = found.iter().map(|(_, held)| held.lag).sum();
     let letters = found.iter().map(|(_, held)| held.dead_letters).sum();
+    let is_protected = found.iter().any(|(_, held)| held.is_protected);
+    let kind = if is_protected { "the protected " } else { "" };
     let text = format!(
-        "group {group} with its offsets (lag {lag}), its retries and its dead-letter topic ({})",
+        "{kind}group {group} with its offsets (lag {lag}), its retries and its dead-letter topic ({})",
         counted(letters, "message")
     );
     (
-        json!({"group": group, "lag": lag, "dead_letter_topic_messages": letters}),
+        json!({"group": group, "lag": lag, "dead_letter_topic_messages": letters,
+            "protected": is_protected}),
         text,
     )
 }

@@ -9,6 +9,10 @@ use super::read::{CONSUME_FROM, CONSUME_TYPES, MESSAGE_MODELS};
 use super::{ConsumerData, EXPRESSION_TAG, Subscription};
 use crate::message::tags_code;
 
+/// An addition to RocketMQ's `ConsumerConnection`: the topics for which the members have long had
+/// different filters. It is absent if there are none.
+pub const CONFLICTING_TOPICS: &str = "conflictingTopics";
+
 /// One connected client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -104,6 +104,7 @@ export default {
   deletion_frees_nothing: "磁盘接近写满，但删除日志段没有释放空间。请删除数据目录的硬链接或快照（docs/reference/retention.md#deletions-that-free-nothing）",
   log_held: "日志无法缩小，因为保留策略为 {groups} 保留了未读消息。请启动消费者，否则发送将被拒绝（docs/reference/retention.md#protected-groups）",
   protection_unsupported: "所有消费者组均未受保护，因为旧版本的 Leader 会删除未读消息。请升级并启动 {older}（docs/reference/retention.md#protected-groups）",
+  filters_conflict: "{groups} 的成员使用不同的过滤条件，因此会跳过彼此的消息。请让同一消费者组的所有成员使用相同的订阅（docs/reference/protocol.md#consumer-groups）",
   protection_broadcasts: "keep.unread 不保护 {groups} 的广播消费者。请设置 consumeBroadcastEnable=false，或删除 keep.unread",
   limit_near: "{key}={limit} 已使用 {used}，达到拒绝客户端时用量的 {percent}%。请减少用量，或提高上限（docs/reference/limits.md）",
 
