@@ -268,6 +268,21 @@ groups:
         annotations:
           summary: "keep.unread does not protect every consumer group of {{ $labels.node_id }}"
           description: "`quorumlog status` names the older node, or the group that permits broadcasting."
+      # A broker group counts once it stores messages of the topic, unless its version lacks the metric.
+      - alert: QuorumlogTopicNotKept
+        expr: (max by (cluster, node_id, topic) (quorumlog_protected_groups) or (0 * max by (cluster, node_id, topic) (rocketmq_messages_in_total) and on (cluster, node_id) quorumlog_protected_groups)) < on (cluster, topic) group_left max by (cluster, topic) (quorumlog_protected_groups{topic!="(other)"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} deletes unread messages of {{ $labels.topic }} that another broker group keeps"
+          description: "`quorumlog group list` names the consumer group, and the command that protects it everywhere."
+      - alert: QuorumlogFiltersConflict
+        expr: max by (cluster, consumer_group, topic) (quorumlog_filter_conflict) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The members of {{ $labels.consumer_group }} have different filters for {{ $labels.topic }}"
+          description: "They skip each other's messages. Give them the same subscription, or use separate groups."
       - alert: QuorumlogConsumersBehind
         expr: max by (cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds) > 600000
         for: 5m

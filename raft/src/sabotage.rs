@@ -366,6 +366,16 @@ registry! {
     RetryTimeoutFixed = "retry-timeout-fixed";
     /// A candidate yields in every round of its pre-votes.
     YieldsAgain = "yields-again";
+    /// A long poll keeps its filter after its group has subscribed with another one.
+    OutdatedFilterSkips = "outdated-filter-skips";
+    /// A consumer with unfinished messages is forced to rebalance.
+    BusyConsumerForced = "busy-consumer-forced";
+    /// A protected group keeps an offset beyond the end of its queue.
+    OffsetBeyondEndKept = "offset-beyond-end-kept";
+    /// A protected group holds the log for messages that its filter excludes.
+    UnmatchedMessagesHold = "unmatched-messages-hold";
+    /// The leader commits past messages that the filter of a protected group matches.
+    MatchesSkipped = "matches-skipped";
     /// A log continues every shorter backup with its generation and its log id.
     IndexProvesBackup = "index-proves-backup";
     /// A leader keeps sending entries to a replica that does not respond to earlier entries.

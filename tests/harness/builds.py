@@ -62,7 +62,7 @@ def go_build(output, *options):
     return ["go", "build", "-o", f"{BUILD}/{output}", *options]
 
 
-GO_PROGRAMS = ["./secure", "./traffic"]
+GO_PROGRAMS = ["./secure", "./slow", "./traffic"]
 PROJECTS = {
     "java-5": maven_project("java", "java-5"),
     "java-4": maven_project("java", "java-4"),

@@ -196,3 +196,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuorumlogGroupAddressNotProbed",node_id="b"}', value: 1}
           - {labels: '{alertname="QuorumlogSettingsDiffer",node_id="b"}', value: 1}
+
+  - name: a topic is reported where it is stored and not kept, unless that version cannot tell
+    interval: 1m
+    input_series:
+      - {series: 'quorumlog_protected_groups{node_id="keeps",topic="t"}', values: 1x20}
+      - {series: 'quorumlog_protected_groups{node_id="lacks",topic="(other)"}', values: 0x20}
+      - {series: 'quorumlog_protected_groups{node_id="unrelated",topic="(other)"}', values: 0x20}
+      - {series: 'rocketmq_messages_in_total{node_id="keeps",topic="t"}', values: 9x20}
+      - {series: 'rocketmq_messages_in_total{node_id="lacks",topic="t"}', values: 9x20}
+      - {series: 'rocketmq_messages_in_total{node_id="older",topic="t"}', values: 9x20}
+      - {series: 'rocketmq_messages_in_total{node_id="unrelated",topic="u"}', values: 9x20}
+      - {series: 'quorumlog_filter_conflict{consumer_group="rolling"}', values: 1x5 stale}
+      - {series: 'quorumlog_filter_conflict{consumer_group="lasting"}', values: 1x20}
+    promql_expr_test:
+      - expr: count by (alertname, node_id, consumer_group) (max_over_time(ALERTS{alertstate="firing",alertname=~".*(NotKept|FiltersConflict)"}[20m]))
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="QuorumlogTopicNotKept",node_id="lacks"}', value: 1}
+          - {labels: '{alertname="QuorumlogFiltersConflict",consumer_group="lasting"}', value: 1}

@@ -83,17 +83,14 @@ pub enum Refusal {
     /// forwarded.
     #[error("the requested item is not in this node's state")]
     NotHere(Box<Outcome>),
-    /// A disk is full, and a protected consumer group keeps retention from freeing space. The node
-    /// of the producer adds the group, so this variant is never forwarded.
-    #[error(
-        "{full}. Retention keeps the unread messages of consumer group {group} (keep.unread): \
-         start its consumers, or release the group"
-    )]
+    /// A disk is full, and retention can free no space. The node of the producer adds the advice,
+    /// so this variant is never forwarded.
+    #[error("{full}. {advice}")]
     Held {
         /// [`Refusal::DiskFull`] or [`Refusal::ReplicasFull`].
         full: Box<Refusal>,
-        /// One of the groups that hold the oldest segment.
-        group: String,
+        /// The cause whose removal would free space, and its remedy.
+        advice: String,
     },
     /// This node lacks the state that the request needs, although the group has a working leader.
     /// Another node can serve the request. This variant is never forwarded.

@@ -12,11 +12,13 @@ mod message_types;
 mod messages;
 mod pop;
 mod priority;
+mod protection;
 mod queue_limit;
 pub mod retention;
 mod retry;
 mod routes;
 pub mod semantics;
+mod subscriptions;
 
 use std::ops::RangeInclusive;
 

@@ -1,5 +1,6 @@
 //! Brokers on a small file system that is full. Mounting the file system needs root.
 
+mod advice;
 mod backlogs;
 mod last_byte;
 mod pinned;

@@ -8,6 +8,7 @@
 //! would use up that space, and cause no trim.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use quorumlog_api::{ClientRequest, Refusal};
@@ -31,6 +32,9 @@ pub(crate) struct Backlog {
     begun: Mutex<Option<Extent>>,
     /// The groups that keep retention from deleting the oldest segment.
     holders: RwLock<BTreeSet<String>>,
+    /// The reason why retention frees no space, with its remedy.
+    advice: RwLock<Option<String>>,
+    has_refused: AtomicBool,
 }
 
 impl Backlog {
@@ -39,6 +43,8 @@ impl Backlog {
             reserve,
             begun: Mutex::default(),
             holders: RwLock::default(),
+            advice: RwLock::default(),
+            has_refused: AtomicBool::new(false),
         }
     }
 
@@ -77,13 +83,25 @@ impl Backlog {
         (holders.is_empty() || holders.contains(group)).then_some(group)
     }
 
-    /// Adds a group that holds the log to the refusal of a full disk.
+    pub(crate) fn set_advice(&self, advice: Option<String>) {
+        *self.advice.write() = advice;
+    }
+
+    /// Returns whether this node has refused a write for space since the last call.
+    pub(crate) fn take_refusals(&self) -> bool {
+        self.has_refused.swap(false, Ordering::Relaxed)
+    }
+
+    /// Adds the cause and its remedy to the refusal of a full disk.
     pub(crate) fn explain(&self, refusal: Refusal) -> Refusal {
-        let is_full = matches!(refusal, Refusal::DiskFull { .. } | Refusal::ReplicasFull);
-        match self.holders.read().first().filter(|_| is_full) {
-            Some(group) => Refusal::Held {
+        if !matches!(refusal, Refusal::DiskFull { .. } | Refusal::ReplicasFull) {
+            return refusal;
+        }
+        self.has_refused.store(true, Ordering::Relaxed);
+        match self.advice.read().clone() {
+            Some(advice) => Refusal::Held {
                 full: Box::new(refusal),
-                group: group.clone(),
+                advice,
             },
             None => refusal,
         }

@@ -22,7 +22,7 @@ pub mod status;
 use std::sync::{Arc, LazyLock};
 
 use futures_util::future::BoxFuture;
-use quorumlog_api::{ClientResponse, RequestKind};
+use quorumlog_api::{ClientRequest, ClientResponse, RequestKind};
 use quorumlog_config::Config;
 use quorumlog_raft::Group;
 use quorumlog_raft::tasks::Tasks;
@@ -131,6 +131,18 @@ pub(crate) fn start(
                 naming::relay_route(&node.naming, request, outcome, applied)
             },
             parked: watch_parked,
+            filter_change: |node, request| {
+                let (group, topic) = match &request.body {
+                    ClientRequest::Pull(pull) => (&pull.group, &pull.topic),
+                    ClientRequest::Pop(pop) => (&pop.source.group, &pop.source.topic),
+                    _ => return None,
+                };
+                node.clients.registry().filter_change(group, topic)
+            },
+            unmoved: |node, request| match request.body.kind() {
+                RequestKind::Pull => pull::read::unmoved(&node.pull, request),
+                _ => pop::unmoved(&node.pop, request),
+            },
             response_bytes: |node, request| match request.body.kind() {
                 RequestKind::Pull => Box::pin(pull::read::expected_bytes(&node.pull, request)),
                 RequestKind::Pop => Box::pin(pop::expected_bytes(&node.pop, request)),

@@ -22,7 +22,7 @@ pub struct Node {
     pub(super) pending: Arc<Pending>,
     pub(super) retention: Arc<Retention>,
     pub(super) produce: Arc<Produce>,
-    pub(super) pull: Arc<Pulls>,
+    pub(crate) pull: Arc<Pulls>,
     pub(super) pop: Arc<Pops>,
     pub(super) admin: Arc<Admin>,
     /// The source of the status reports.
@@ -38,11 +38,11 @@ impl Node {
         let clients = Arc::new(Clients::new(shared()));
         let naming = Arc::new(Naming::new(shared()));
         let pending = Arc::new(Pending::new(shared(), clients.clone()));
-        let retention = Arc::new(Retention::new(shared(), pending.clone()));
-        let status = Arc::new(Reporting::new(shared(), retention.clone()));
+        let retention = Arc::new(Retention::new(shared(), clients.clone(), pending.clone()));
+        let status = Arc::new(Reporting::new(shared(), clients.clone(), retention.clone()));
         Node {
             produce: Produce::new(shared(), clients.clone(), pending.clone()).into(),
-            pull: Pulls::new(shared(), clients.clone(), naming.clone()).into(),
+            pull: Pulls::new(shared(), clients.clone(), naming.clone(), retention.clone()).into(),
             pop: Pops::new(shared(), clients.clone()).into(),
             admin: Admin::new(
                 shared(),

@@ -6,6 +6,7 @@
 //! trim copies them to a retry topic.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use quorumlog_protocol::attributes::{KEEP_UNREAD, topic_list};
 use quorumlog_protocol::names::{pop_retry_topic, retry_owner, retry_topic};
@@ -39,6 +40,18 @@ impl SubscriptionGroupConfig {
         list.into_iter().flat_map(|list| topic_list(list))
     }
 
+    /// Returns the kept topics, and the retry topics that are kept with them.
+    pub fn kept_topics_and_retries(&self) -> Vec<String> {
+        let mut names = Vec::from_iter(self.is_protected().then(|| retry_topic(&self.name)));
+        for topic in self.kept_topics() {
+            names.push(topic.to_string());
+            if !sabotage::on(Sabotage::RetriesUnprotected) {
+                names.push(pop_retry_topic(&self.name, topic));
+            }
+        }
+        names
+    }
+
     /// Returns whether the group keeps the unread messages of any topic.
     pub fn is_protected(&self) -> bool {
         self.kept_topics().next().is_some()
@@ -49,13 +62,7 @@ impl State {
     /// Returns the first unread offset in each queue in which a group keeps an unread message.
     fn unread_floors(&self, group: &str) -> Vec<(QueueKey, i64)> {
         let config = self.metadata.groups.get(group);
-        let mut names = vec![retry_topic(group)];
-        for topic in config.iter().flat_map(|config| config.kept_topics()) {
-            names.push(topic.to_string());
-            if !sabotage::on(Sabotage::RetriesUnprotected) {
-                names.push(pop_retry_topic(group, topic));
-            }
-        }
+        let names = config.map_or(Vec::new(), SubscriptionGroupConfig::kept_topics_and_retries);
         let topics = names.iter().filter_map(|name| self.topics.by_name(name));
         let floors = topics.flat_map(|topic| self.floors_in(group, topic));
         floors.collect()
@@ -117,6 +124,46 @@ impl Store {
             Some((_, Some(origin))) => kept.any(|name| name == origin),
             None => kept.any(|name| name == topic),
         }
+    }
+
+    /// Returns the offset from which a group must read a queue of a topic that it keeps: its
+    /// committed offset, or the first message if that offset is missing or beyond the end.
+    pub fn kept_start(&self, group: &str, topic: &str, queue: i32) -> Option<i64> {
+        self.keeps_unread(group, topic).then(|| {
+            let (min, end) = self.queue_bounds(topic, queue).unwrap_or((0, 0));
+            let committed = self.consumer_offset(group, topic, queue);
+            let is_valid =
+                |offset: &i64| *offset <= end || sabotage::on(Sabotage::OffsetBeyondEndKept);
+            committed.filter(is_valid).unwrap_or(min)
+        })
+    }
+
+    /// Returns the offsets of a group's unread messages in the sealed segments up to position
+    /// `end`, for each queue of `topic` that has any. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
+    pub fn unread_before(
+        &self,
+        group: &str,
+        topic: &str,
+        end: Position,
+    ) -> Result<Vec<(i32, Range<i64>)>, StoreError> {
+        let sealed = self.shared.read().sealed.clone();
+        let Some(last) = sealed.iter().rfind(|sealed| sealed.end <= end) else {
+            return Ok(Vec::new());
+        };
+        let rows = self.shared.with_index(last, IndexFile::rows)?;
+        let rows = rows.unwrap_or_default();
+        let state = self.shared.read();
+        let topic = state.topics.by_name(topic).into_iter();
+        let floors = topic.flat_map(|topic| state.floors_in(group, topic));
+        let unread = floors.filter_map(|(queue, floor)| {
+            let row = rows.binary_search_by_key(&queue, |row| row.queue).ok()?;
+            Some((queue.1, floor..rows[row].end())).filter(|(_, offsets)| !offsets.is_empty())
+        });
+        Ok(unread.collect())
     }
 
     /// Returns the floors of all protected groups. They hold for the segments that were sealed

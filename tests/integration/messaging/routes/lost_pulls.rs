@@ -11,6 +11,7 @@ use super::several_groups::{create_topic, single, until_routed};
 use crate::common::prelude::*;
 use crate::messaging::retention::{self, displace, protect};
 
+const COMMIT: i32 = 15;
 const NOTIFY: i32 = 40;
 const RUNNING_INFO: i32 = 307;
 /// The time within which a consumer must pull again, and after which it is left alone.
@@ -24,6 +25,10 @@ struct Member {
     is_orderly: bool,
     /// Whether the client has no such consumer, as a tool has none.
     is_tool: bool,
+    /// The Go client reports only on a consumer of its own process.
+    is_go: bool,
+    /// The number of messages that the listener has not finished.
+    unfinished: Cell<usize>,
     holds_queue: Cell<bool>,
     false_lists: Cell<usize>,
     /// The offset at which the member has last taken its queue again.
@@ -37,6 +42,8 @@ impl Member {
             queue,
             is_orderly: false,
             is_tool: false,
+            is_go: false,
+            unfinished: Cell::new(0),
             holds_queue: Cell::new(true),
             false_lists: Cell::new(0),
             resumed_at: Cell::new(None),
@@ -65,10 +72,20 @@ impl Member {
     /// Connects to the node `at` for the periodic commit, and has no pull in flight.
     async fn reconnect(&self, cluster: &Cluster, at: usize) -> Connection {
         let connection = cluster.connect(at).await;
-        connection
-            .commit_offset("g", TOPIC, self.queue, 1)
-            .await
-            .unwrap();
+        let commit = Frame::request(COMMIT)
+            .with("consumerGroup", "g")
+            .with("topic", TOPIC)
+            .with("queueId", self.queue)
+            .with("commitOffset", 1);
+        let is_from_go = self.is_go;
+        call_ok(
+            &connection,
+            Frame {
+                is_from_go,
+                ..commit
+            },
+        )
+        .await;
         connection
     }
 
@@ -77,7 +94,7 @@ impl Member {
         let serve = async {
             while let Some(asked) = connection.server_request(time).await {
                 match asked.code {
-                    RUNNING_INFO => self.report(connection, asked.opaque).await,
+                    RUNNING_INFO => self.report(connection, asked).await,
                     NOTIFY => self.rebalance(connection).await,
                     code => panic!("an unexpected request {code}"),
                 }
@@ -86,23 +103,24 @@ impl Member {
         let _ = timeout_at(Instant::now() + time, serve).await;
     }
 
-    async fn report(&self, connection: &Connection, opaque: i32) {
+    async fn report(&self, connection: &Connection, asked: Frame) {
         let queue = json!({"brokerName": BROKER, "queueId": self.queue, "topic": TOPIC});
-        let rows = self.holds_queue.get().then(|| format!("{queue}:{{}}"));
+        let row = json!({"cachedMsgCount": self.unfinished.get()});
+        let rows = self.holds_queue.get().then(|| format!("{queue}:{row}"));
         let properties = json!({
             "PROP_CONSUME_TYPE": "CONSUME_PASSIVELY",
             "PROP_CONSUMEORDERLY": self.is_orderly.to_string(),
-            "PROP_CONSUMER_START_TIMESTAMP": self.queue.to_string(),
+            "PROP_CLIENT_VERSION": "v2.1.1",
         });
         let rows = rows.unwrap_or_default();
         let body = format!(r#"{{"mqTable":{{{rows}}},"properties":{properties}}}"#);
-        let response = match self.is_tool {
+        let response = match self.is_tool || (self.is_go && asked.ext["clientId"] != self.id) {
             true => Frame::request(1),
             false => Frame::request(0).with_body(body),
         };
         let response = Frame {
             flag: 1,
-            opaque,
+            opaque: asked.opaque,
             ..response
         };
         connection
@@ -198,12 +216,58 @@ async fn a_connection_that_dies_with_a_false_list_leaves_no_false_list_behind() 
     drop(connection);
     member.rebalance(&cluster.connect(node).await).await;
     assert_eq!(member.resumed_at.get(), Some(1));
+}
 
-    // A connection that keeps failing must not keep discarding the results of the listeners.
-    let false_lists = member.false_lists.get();
-    let connection = member.reconnect(&cluster, node).await;
-    member.serve(&connection, OBSERVED).await;
-    assert_eq!(member.false_lists.get(), false_lists);
+/// The listener may hang, or the client may throttle its pulls.
+#[apply(simulated)]
+async fn a_consumer_is_woken_only_after_it_has_finished_its_messages() {
+    let cluster = start(1, Setup::default()).await;
+    let member = Member::new(0);
+    member.unfinished.set(1);
+    assert_left_alone(&cluster, &member).await;
+
+    let connection = member.reconnect(&cluster, cluster.leader().await).await;
+    member.serve(&connection, WOKEN_WITHIN).await;
+    member.unfinished.set(0);
+    member.serve(&connection, WOKEN_WITHIN).await;
+    assert_eq!(member.resumed_at.get(), Some(1));
+}
+
+#[apply(simulated)]
+async fn an_idle_consumer_is_woken_in_two_failovers_in_a_row() {
+    let mut cluster = start(1, Setup::default()).await;
+    let member = Member::new(0);
+    let mut connection = member.start(&cluster, cluster.leader().await).await;
+    let node = cluster.followers().await[0];
+    for _ in 0..2 {
+        let leader = cluster.leader().await;
+        let others = cluster.followers().await;
+        cluster.kill(&[if leader == node { others[0] } else { leader }]);
+        connection.close();
+        connection = member.reconnect(&cluster, node).await;
+        member.serve(&connection, WOKEN_WITHIN).await;
+        assert_eq!(member.resumed_at.take(), Some(1));
+        cluster.restart_dead().await;
+    }
+}
+
+#[apply(simulated)]
+async fn sixteen_go_members_at_one_address_are_all_woken() {
+    let mut cluster = start(16, Setup::default()).await;
+    let (leader, survivor) = (cluster.leader().await, cluster.followers().await[0]);
+    let go = |queue| Member {
+        is_go: true,
+        ..Member::new(queue)
+    };
+    let members: Vec<_> = (0..16).map(go).collect();
+    let _lost = join_all(members.iter().map(|member| member.start(&cluster, leader))).await;
+    cluster.kill(&[leader]);
+    let resume = async |member: &Member| {
+        let connection = member.reconnect(&cluster, survivor).await;
+        member.serve(&connection, 2 * WOKEN_WITHIN).await;
+        assert_eq!(member.resumed_at.get(), Some(1), "{}", member.id);
+    };
+    join_all(members.iter().map(resume)).await;
 }
 
 /// Without an offset, the client would skip the messages of the new topic.

@@ -392,3 +392,18 @@ async fn a_parked_pull_commits_its_offset_once_and_survives_a_catch_up() {
     sleep(SETTLED).await;
     assert_eq!(leader.consumer_offset(GROUP, TOPIC, 0).await, Ok(Some(1)));
 }
+
+#[apply(simulated)]
+async fn a_parked_poll_ends_without_moving_when_its_filter_changes() {
+    let group = Crowded::start().await;
+    let client = group.cluster.connect(group.follower).await;
+    let subscribe = async |tags, version| {
+        let member = [Consumer::new(GROUP, TOPIC, tags, version)];
+        client.heartbeat("c", &[], &member).await.unwrap();
+    };
+    subscribe("old", 1).await;
+    let mut parked = group.park(pull(TOPIC, 0), 1).await;
+    subscribe("new", 2).await;
+    let response = next_response(&mut parked, PROMPT).await;
+    assert_eq!(response.number("nextBeginOffset"), Some(0));
+}

@@ -42,21 +42,27 @@ async fn consume(
         Protocol::Grpc => {
             let client = Client::connect(grpc::address(cluster, at), &group).await;
             let poll = grpc::poll(&group, topic);
-            return tokio::spawn(
-                async move { while client.try_receive(&poll).await.1.is_empty() {} },
-            );
+            return tokio::spawn(async move {
+                loop {
+                    if let [message, ..] = &client.try_receive(&poll).await.1[..] {
+                        client.ack(&group, message).await;
+                        return;
+                    }
+                }
+            });
         }
     };
     let connection = cluster.connect(at).await.with_timeout(TIMEOUT);
     tokio::spawn(async move {
-        while connection
-            .request(request.clone())
-            .await
-            .unwrap()
-            .body
-            .is_empty()
-        {
-            sleep(Duration::from_secs(1)).await;
+        let reply = loop {
+            match connection.request(request.clone()).await.unwrap() {
+                reply if reply.body.is_empty() => sleep(Duration::from_secs(1)).await,
+                reply => break reply,
+            }
+        };
+        // Without an acknowledgement, the message would be copied to a retry topic of each group.
+        if matches!(protocol, Protocol::Pop) {
+            call_ok(&connection, reply.popped(&group).unwrap()[0].acknowledge()).await;
         }
     })
 }

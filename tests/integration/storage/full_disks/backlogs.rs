@@ -241,7 +241,7 @@ async fn rounds_with_ten_thousand_protected_groups_do_not_delay_sends() {
     let is_held = async || {
         cluster[0]
             .log()
-            .contains("a protected consumer group has unread")
+            .contains("keeps the unread messages of consumer group")
     };
     until("the rounds are held back", is_held).await;
     let during = send_latency(&to).await;

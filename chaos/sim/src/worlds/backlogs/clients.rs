@@ -1,12 +1,15 @@
 //! The producer, the operator and the consumers of a run. Each request is repeated until a node
 //! accepts it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorumlog_drills::wire::{Connection, Frame, Message, Popped, Pull, Record, Topic, WireError};
+use futures_util::future::join_all;
+use quorumlog_drills::wire::{
+    self, Connection, Frame, Message, Popped, Pull, Record, Topic, WireError,
+};
 use quorumlog_protocol::codes::{request, response};
 use quorumlog_protocol::names::retry_topic;
 use serde_json::json;
@@ -18,6 +21,7 @@ use crate::host::tcp::Interface;
 use crate::member::{NODES, address};
 
 pub(super) const BULK_TOPIC: &str = "bulk";
+const RARE_TAG: &str = "rare";
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The results of the producer.
@@ -78,12 +82,55 @@ impl Group {
         }
     }
 
-    /// Sets (`+`) or removes (`-`) the protection.
+    /// Stores a message with [`RARE_TAG`] in the producer's topic, and returns its offset.
+    pub async fn send_rare(&self, key: &str) -> i64 {
+        let message = Message::new(BULK_TOPIC, 0, key, "body").with_tag(RARE_TAG);
+        let reply = self.call(send_request(&message)).await;
+        reply.number("queueOffset").expect("a send has an offset")
+    }
+
+    /// Subscribes to [`RARE_TAG`] at every node, and keeps committing `offset` like a lite pull
+    /// consumer. Ends when nothing else refers to `offset`.
+    pub async fn stay_connected(self, offset: Rc<Cell<i64>>) {
+        let member = [wire::Consumer::new(&self.name, BULK_TOPIC, RARE_TAG, 1)];
+        let stay = async |node| {
+            while Rc::strong_count(&offset) > 1 {
+                if let Ok(to) = connect(&self.clients, address(node)).await {
+                    while Rc::strong_count(&offset) > 1
+                        && to.heartbeat("c", &[], &member).await.is_ok()
+                    {
+                        if node == 0 {
+                            let commit = to.commit_offset(&self.name, BULK_TOPIC, 0, offset.get());
+                            let _lost = commit.await;
+                        }
+                        sleep(7 * PAUSE).await;
+                    }
+                }
+                sleep(PAUSE).await;
+            }
+        };
+        join_all((0..NODES).map(stay)).await;
+    }
+
+    /// Commits an offset beyond the end of the group's queue.
+    pub async fn overshoot(&self) {
+        let settings = json!({"groupName": self.name}).to_string();
+        let create = Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
+        self.call(create.with_body(settings)).await;
+        self.retry(async |to| to.commit_offset(&self.name, &self.name, 0, 1_000).await)
+            .await;
+    }
+
+    /// Sets (`+`) or removes (`-`) the protection of the group's own topic.
     pub async fn protect(&self, sign: char) {
+        self.protect_in(sign, &self.name).await;
+    }
+
+    pub async fn protect_in(&self, sign: char, topic: &str) {
         let settings = json!({
             "groupName": self.name,
             "consumeBroadcastEnable": false,
-            "attributes": {format!("{sign}keep.unread"): self.name},
+            "attributes": {format!("{sign}keep.unread"): topic},
         });
         let update = Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
         self.call(update.with_body(settings.to_string())).await;

@@ -34,6 +34,8 @@ pub(super) struct Backlog {
     pub protected_after_ms: u64,
     /// The number of messages that the group fails to consume before it stops.
     pub failures: usize,
+    /// Whether the group has an offset beyond the end of its queue when it gets its protection.
+    pub overshoots: bool,
     /// Whether an operator releases the group instead of starting its consumer.
     pub is_released: bool,
 }
@@ -41,6 +43,8 @@ pub(super) struct Backlog {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Cause {
     Backlog(Backlog),
+    /// A protected group stays connected, but commits only the few messages with its tag.
+    RareTag,
     /// This many nodes get a snapshot of their disk. They are a majority.
     Snapshots(usize),
 }
@@ -71,11 +75,13 @@ impl Plan {
                 consumer: *pick(&consumers, rng),
                 protected_after_ms: *pick(&[0, 0, 0, 40, 80, 120], rng),
                 failures: *pick(&[0, MESSAGES / 2, MESSAGES], rng),
+                overshoots: rng.percent(25),
                 is_released: *pick(&[false, false, false, true], rng),
             });
             let snapshots = Cause::Snapshots(*pick(&[NODES - 1, NODES], rng));
             Episode {
                 cause: match limit {
+                    _ if rng.percent(25) => Cause::RareTag,
                     Limit::DiskUsage => *pick(&[backlog, snapshots], rng),
                     Limit::Age | Limit::Size => backlog,
                 },

@@ -1,6 +1,6 @@
 //! The nodes of a run, its episodes and its checks.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -42,6 +42,7 @@ const PROCEEDS: &str = "I-70 retention proceeds";
 const KEEPS_UNREAD: &str = "I-78 a protected group loses nothing";
 const KEEPS_LETTERS: &str = "I-79 dead letters outlive the log";
 const STOPS: &str = "I-80 futile deletion stops";
+const HOLDS_MATCHES: &str = "I-86 a filtered group holds only its matches";
 
 struct World {
     voters: Voters,
@@ -128,6 +129,7 @@ impl World {
             self.voters.trace.note(format_args!("{episode:?}"));
             match episode.cause {
                 Cause::Backlog(backlog) => self.play_backlog(number, backlog, episode.crashes)?,
+                Cause::RareTag => self.play_rare_tag(number, episode.crashes)?,
                 Cause::Snapshots(nodes) => self.play_snapshots(nodes, episode.crashes)?,
             }
             self.check_turnover()?;
@@ -165,7 +167,12 @@ impl World {
     fn play_backlog(&mut self, number: usize, backlog: Backlog, crashes: usize) -> Verdict {
         let group = self.group(format!("g{number}"), backlog.consumer);
         let client = group.clone();
-        self.serve(async move { client.send(MESSAGES).await })?;
+        self.serve(async move {
+            client.send(MESSAGES).await;
+            if backlog.overshoots {
+                client.overshoot().await;
+            }
+        })?;
         self.wait(backlog.protected_after_ms)?;
         let client = group.clone();
         self.serve(async move { client.protect('+').await })?;
@@ -179,6 +186,46 @@ impl World {
             self.check_resumes()?;
         }
         self.serve(async move { group.delete().await })
+    }
+
+    fn play_rare_tag(&mut self, number: usize, crashes: usize) -> Verdict {
+        self.counts.add("rare_tags");
+        let group = self.group(format!("g{number}"), Consumer::Pull);
+        let client = group.clone();
+        self.serve(async move { client.protect_in('+', BULK_TOPIC).await })?;
+        let committed = Rc::new(Cell::new(0));
+        let member = group.clone().stay_connected(committed.clone());
+        self.voters.simulation.scheduler.spawn(member);
+        self.check_passes_the_group()?;
+
+        let client = group.clone();
+        let rare = self.serve(async move { client.send_rare(&client.name).await })?;
+        let holds = |world: &World| {
+            let (first, _) = world.latest().queue_bounds(BULK_TOPIC, 0).unwrap_or((0, 0));
+            require(first <= rare, KEEPS_UNREAD, "a matching message is deleted")
+        };
+        let filled = self.fill_disks(crashes, &group.name);
+        holds(self).and(filled)?;
+        committed.set(rare + 1);
+        self.check_resumes()?;
+        self.check_passes_the_group()?;
+        let losses = self.latest().deleted_unread(Some(&group.name), 0);
+        let is_lost = losses.iter().any(|loss| loss.messages > 0);
+        require(!is_lost, HOLDS_MATCHES, format!("{losses:?}"))?;
+        drop(committed);
+        self.wait(500)?;
+        self.serve(async move { group.delete().await })
+    }
+
+    fn check_passes_the_group(&mut self) -> Verdict {
+        let end = self.latest().segment_ends().1;
+        self.eventually(PATIENCE_MS, |world| {
+            require(
+                world.trimmed >= end,
+                HOLDS_MATCHES,
+                "the group holds the log",
+            )
+        })
     }
 
     /// Waits until a refusal contains `remark`. The leader crashes before and after that.

@@ -234,7 +234,30 @@ impl<N: Send + Sync> PendingRead<N> {
         }
     }
 
+    /// Serves the request. A long poll ends when its group subscribes with another filter.
+    ///
+    /// With the old filter, the poll would move past newly matching messages. The new filter would
+    /// not help, because the Java client checks the response against the old tags.
     async fn read(&mut self) -> Served {
+        let router = self.router.clone();
+        let change = (!self.request.long_poll().is_zero())
+            .then(|| (router.observers.filter_change)(&router.node, &self.request))
+            .flatten()
+            .filter(|_| !sabotage::on(Sabotage::OutdatedFilterSkips));
+        let is_outdated = async {
+            match &change {
+                Some(change) => change.wait().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = is_outdated => Served::Here((router.observers.unmoved)(&router.node, &self.request)),
+            served = self.take_steps() => served,
+        }
+    }
+
+    async fn take_steps(&mut self) -> Served {
         loop {
             let mut gate = self.router.gate(self.endpoint.placement(), &self.request);
             // An action can respond from the state, without an entry.

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use quorumlog_api::{ClientResponse, Outcome, Refusal};
 use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{NodeId, poll_once};
+use tokio::sync::SetOnce;
 
 use super::pass::Pass;
 use super::pauses::Pauses;
@@ -32,6 +33,10 @@ pub(crate) struct Observers<N> {
     /// Called with a parked long poll and the leader's empty response to it. Resolves when this
     /// node's state indicates that the leader would respond differently.
     pub parked: WatchPoll<N>,
+    /// Called with a long poll. Returns a signal that is set when its filter is outdated.
+    pub filter_change: fn(&N, &Request) -> Option<Arc<SetOnce<()>>>,
+    /// Returns the outcome of such a poll, which has moved past no message.
+    pub unmoved: fn(&N, &Request) -> Outcome,
     /// Estimates the bytes of records in the leader's response to a pull or a pop, from this node's
     /// state.
     pub response_bytes: for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Option<usize>>,

@@ -54,7 +54,13 @@ fn consumers(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     };
     let members = node.clients.registry().connected_consumers(group);
     let members: Vec<_> = members.iter().map(connection).collect();
-    Ok(reply(connections::of_consumers(&data, &members)))
+    let mut body = connections::of_consumers(&data, &members);
+    let conflicts = node.clients.registry().conflicts(Some(group));
+    if !conflicts.is_empty() {
+        let topics = conflicts.into_iter().map(|(_, topic)| topic);
+        body[connections::CONFLICTING_TOPICS] = topics.collect();
+    }
+    Ok(reply(body))
 }
 
 fn producers(node: &Admin, request: &Request) -> Result<Reply, Refusal> {

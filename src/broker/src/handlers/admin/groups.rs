@@ -91,7 +91,7 @@ fn update(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
 fn updated(node: &Admin, request: &Request, _: WriteOutcome) -> Outcome {
     let asked = GroupSettings::parse(&request.frame().body).ok();
     if let Some(group) = asked.and_then(|asked| asked.group_name) {
-        protection::confirm(&node.store, &group)?;
+        protection::confirm(&node.retention, &group)?;
     }
     Ok(ClientResponse::Done)
 }

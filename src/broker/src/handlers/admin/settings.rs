@@ -2,21 +2,31 @@
 //!
 //! Changes are stored in the log, so they apply to every node and override its configuration file.
 
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, Refusal, RequestKind};
 use quorumlog_config::live::{OVERRIDDEN, as_properties, read_changes};
 use quorumlog_config::{PREFERRED_LEADER, node_id};
-use quorumlog_protocol::codes::response;
+use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
-use quorumlog_raft::{NodeId, NodeName};
+use quorumlog_raft::{NodeId, NodeName, WriteKind};
 use quorumlog_store::Command;
 use serde_json::json;
 
 use super::Admin;
-use crate::cluster::endpoint::{Endpoint, Prepared, admin};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
 use crate::cluster::request::Request;
+use crate::cluster::write::Write;
+
+/// The keys whose change can free space, and must therefore work on a full disk.
+const RECLAIMING_KEYS: [&str; 2] = ["fileReservedTime", "cleanFileForciblyEnable"];
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
-    admin!(UPDATE_BROKER_CONFIG => write update_config, Admin(update_cluster)),
+    Endpoint::write(
+        RequestKind::Admin(code::UPDATE_BROKER_CONFIG),
+        WriteKind::Reclaim,
+        Audience::Admin(needs::update_cluster),
+        &update_config,
+        &done,
+    ),
     admin!(GET_BROKER_CONFIG => read config, Observer(get_cluster), ThisNode),
 ];
 
@@ -28,7 +38,15 @@ fn update_config(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
         check_preferred(list, &view.voters, &view.witnesses)?;
     }
     let caller = node.audited_name(&request.caller)?;
-    Ok(Command::SetConfig { changes, caller }.into())
+    let kind = match changes.keys().all(|key| RECLAIMING_KEYS.contains(&&**key)) {
+        true => WriteKind::Reclaim,
+        false => WriteKind::State,
+    };
+    node.cluster.check_space(kind)?;
+    Ok(Prepared::Write(Write {
+        kind,
+        ..Command::SetConfig { changes, caller }.into()
+    }))
 }
 
 /// Fails if a list of preferred leaders names a node that cannot lead.

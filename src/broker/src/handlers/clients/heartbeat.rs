@@ -20,7 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::Clients;
 use super::membership;
 use super::notifications::{notify_again, notify_members_changed};
-use super::registry::{ClientsError, Location, check_name};
+use super::registry::{ClientsError, Filters, Location, check_name};
 use super::subscription::compile;
 use crate::cluster::endpoint::{Endpoint, client, needs};
 use crate::cluster::request::Request;
@@ -89,11 +89,11 @@ pub(crate) async fn remove_revoked_clients(node: Arc<Clients>) {
     let authorizer = &node.cluster.authorizer;
     let mut changes = authorizer.changes();
     while changes.changed().await.is_ok() {
-        let is_allowed = |caller: &Caller, group: Option<&str>, topics: &BTreeSet<String>| {
+        let is_allowed = |caller: &Caller, group: Option<&str>, topics: &Filters| {
             let rule = |grant: &Grant<'_>| {
                 group.map_or(Ok(()), |group| grant.group(group, Actions::SUB))?;
                 topics
-                    .iter()
+                    .keys()
                     .try_for_each(|topic| grant.topic(topic, Actions::SUB))
             };
             authorizer.check(caller, rule).is_ok()

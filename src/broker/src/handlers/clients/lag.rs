@@ -11,7 +11,7 @@ impl Clients {
     pub(crate) fn lag_of(&self, group: &str) -> Vec<QueueLag> {
         let mut topics = self.store.topics_of(group);
         if let Some(config) = self.store.group(group) {
-            topics.extend(config.kept_topics().map(String::from));
+            topics.extend(config.kept_topics_and_retries());
         }
         // Broadcasting consumers store their offsets locally, so their lag is unknown.
         let connected = self.registry.consumer(group);

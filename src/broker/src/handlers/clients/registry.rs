@@ -11,6 +11,7 @@ pub(crate) mod shared;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,18 +19,22 @@ use parking_lot::RwLock;
 use quorumlog_api::limits::Quota;
 use quorumlog_api::{Caller, ClientChannel, Outcome, ServerCommand};
 use quorumlog_protocol::body::{ConsumeType, ConsumerData, Heartbeat, MessageModel, Subscription};
+use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::bounds::{ClientsError, check_name};
 use self::bounds::{GROUPS_PER_CLIENT_MAX, check_bounds};
 use self::group::{Channel, Member, MemberConnection};
-pub(crate) use self::group::{Connected, Location};
+pub(crate) use self::group::{Connected, Filters, Location};
 use self::state::{Kind, Registration, State, registrations_of};
-use super::subscription::{Registered, is_by_tag};
+use super::subscription::{Registered, SubscriptionData, is_by_tag};
 
 /// The time without a heartbeat after which a registration is removed (RocketMQ's
 /// `CHANNEL_EXPIRED_TIMEOUT`).
 pub(crate) const EXPIRE_AFTER: Duration = Duration::from_secs(120);
+/// The time after which different filters in one group are reported. A rolling deployment causes
+/// them on purpose, and a dead member stays for [`EXPIRE_AFTER`].
+const CONFLICT_REPORTED_AFTER: Duration = Duration::from_secs(180);
 
 fn connected(members: Option<&BTreeMap<String, Member>>) -> Vec<Connected> {
     let all = members.into_iter().flatten();
@@ -240,6 +245,56 @@ impl Registry {
         }
     }
 
+    /// Returns a signal that is set when a group's subscription to a topic gets another filter.
+    pub fn filter_change(&self, group: &str, topic: &str) -> Option<Arc<SetOnce<()>>> {
+        let state = self.state.read();
+        let topic = state.consumers.get(group)?.topics.get(topic)?;
+        Some(topic.filter_change.clone())
+    }
+
+    /// Returns a group's subscription to a topic, if no member may have another filter for it.
+    pub fn agreed_subscription(&self, group: &str, topic: &str) -> Option<Arc<SubscriptionData>> {
+        let agreed = {
+            let state = self.state.read();
+            let topic = state.consumers.get(group)?.topics.get(topic)?;
+            topic.is_agreed().then(|| topic.subscription.clone())
+        };
+        agreed.filter(|_| !self.awaits_subscriptions(group))
+    }
+
+    /// Returns each group and topic for which the members have long had different filters, sorted.
+    /// With `only`, the other groups are omitted.
+    pub fn conflicts(&self, only: Option<&str>) -> Vec<(String, String)> {
+        let state = self.state.read();
+        let groups: Vec<_> = match only {
+            Some(group) => Vec::from_iter(state.consumers.get_key_value(group)),
+            None => state.consumers.iter().collect(),
+        };
+        let lasts = |since: Instant| since.elapsed() >= CONFLICT_REPORTED_AFTER;
+        let mut conflicts = Vec::new();
+        for (name, group) in groups {
+            let topics = group.topics.iter();
+            let topics = topics.filter(|(_, topic)| topic.conflict_since.is_some_and(lasts));
+            conflicts.extend(topics.map(|(topic, _)| (name.clone(), topic.clone())));
+        }
+        conflicts
+    }
+
+    /// Returns the client ids of a consumer group. Those with a registration from `ip` come first.
+    pub fn members_near(&self, group: &str, ip: IpAddr) -> Vec<String> {
+        let state = self.state.read();
+        let members = state.consumers.get(group).into_iter();
+        let (near, others): (Vec<_>, Vec<_>) =
+            members
+                .flat_map(|group| &group.members)
+                .partition(|(_, member)| {
+                    let mut connections = member.connections.values();
+                    connections.any(|connection| connection.caller.address.ip() == ip)
+                });
+        let all = near.into_iter().chain(others);
+        all.map(|(id, _)| id.clone()).collect()
+    }
+
     /// Returns whether a member of the group has sent only heartbeats without subscriptions.
     pub fn awaits_subscriptions(&self, group: &str) -> bool {
         let state = self.state.read();
@@ -332,7 +387,7 @@ impl Registry {
     /// caller and, for a consumer, the group and the subscribed topics.
     pub fn disallowed(
         &self,
-        is_allowed: impl Fn(&Caller, Option<&str>, &BTreeSet<String>) -> bool,
+        is_allowed: impl Fn(&Caller, Option<&str>, &Filters) -> bool,
     ) -> Vec<Location> {
         let state = self.state.read();
         let is_valid = |id: &Location, registration: &Registration| {

@@ -1,12 +1,14 @@
 //! Selects the filter of a pull: the pull's own expression, or the subscription from the group's
 //! heartbeats. `protocol::filter` evaluates the expressions.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use quorumlog_api::{Cause, Language, PullRequest, Refusal};
 use quorumlog_protocol::body::Subscription;
 use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::sql::Sql;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The maximum length of a filter expression, in bytes. Expressions stay in memory while their
 /// group is connected or their pull waits.
@@ -61,6 +63,18 @@ impl SubscriptionData {
 /// Returns whether an expression type denotes a tag filter. An empty type means `TAG`.
 pub(crate) fn is_by_tag(expression_type: &str) -> bool {
     matches!(expression_type, "" | "TAG")
+}
+
+/// Identifies the filter of a subscription. The order and the spacing of tags have no effect.
+pub(super) fn filter_hash(data: &Subscription) -> u64 {
+    let text = data.expression.trim();
+    if !is_by_tag(&data.expression_type) {
+        return xxh3_64(text.as_bytes());
+    }
+    let tags = text.split("||").map(str::trim);
+    let tags: BTreeSet<_> = tags.filter(|tag| !tag.is_empty() && text != "*").collect();
+    let add = |hash, tag: &str| xxh3_64_with_seed(tag.as_bytes(), hash);
+    tags.into_iter().fold(1, add)
 }
 
 fn check_enabled(expression_type: &str, sql: bool) -> Result<(), Refusal> {

@@ -16,7 +16,7 @@ mod state;
 use quorumlog_raft::tasks::Tasks;
 
 pub(crate) use self::receive::size::expected_bytes;
-pub(crate) use self::receive::watch_parked;
+pub(crate) use self::receive::{unmoved, watch_parked};
 pub(crate) use self::state::Pops;
 use super::context::Proposing;
 use crate::cluster::endpoint::Endpoint;

@@ -48,6 +48,7 @@ use crate::handlers::context::{Proposing, QueueRead, Unserved};
 use crate::handlers::pull::read::TIME_LIMIT;
 use crate::handlers::pull::read_replica::recent_bytes;
 use crate::handlers::pull::rules::{check_access, check_queue};
+use crate::handlers::retention::offsets;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
     Endpoint::pop(Audience::Client(needs::client), &|node, request| {
@@ -70,6 +71,8 @@ struct Plan<'a> {
     retry_topic: String,
     /// The group's `retryMaxTimes`.
     retries_max: i32,
+    /// The group's `consumeMessageOrderly`.
+    is_orderly_group: bool,
     ranking: Option<Ranking>,
     /// The time at which the long poll ends.
     until: Instant,
@@ -179,6 +182,15 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
         has_waited = true;
     }
     let pop = plan.pop_now(invisible_ms);
+    Ok(rules::response(&pop, &[], plan.remaining()))
+}
+
+/// Returns the empty response to a pop.
+pub(crate) fn unmoved(node: &Pops, request: &Request) -> Outcome {
+    let args: &PopRequest = request.payload();
+    let source = source_of(node, args);
+    let plan = Plan::new(node, request, &source)?;
+    let pop = plan.pop_now(rules::invisible_ms(args.invisible_ms)?);
     Ok(rules::response(&pop, &[], plan.remaining()))
 }
 
@@ -340,6 +352,7 @@ impl<'a> Plan<'a> {
             queues,
             retry_topic: rules::retry_topic(&source.group, &source.topic)?,
             retries_max: group.retry_max_times,
+            is_orderly_group: group.orderly,
             ranking: Ranking::choose(&group, &topic),
             until: request.arrived + request.long_poll(),
         })
@@ -466,6 +479,10 @@ impl<'a> Plan<'a> {
         start_at_first: bool,
     ) -> Result<bool, Refusal> {
         let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
+        // `EnsureOffsets` would move these offsets to the end of their queues.
+        for repair in offsets::repairs(store, group, topic) {
+            proposer.command(self.request.deadline, &repair).await?;
+        }
         let new = self.queues.clone().filter(|&queue| {
             let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
             store
@@ -569,8 +586,12 @@ impl<'a> Plan<'a> {
     /// Returns whether the request is still valid and its client is reading responses. Messages
     /// granted to a backlogged client would be invisible to the other members but not consumed.
     fn is_current(&self) -> bool {
-        queues_of(self.node, self.request, self.source)
-            .is_ok_and(|(queues, ..)| queues == self.queues)
+        let is_unchanged = |(queues, group, _): (_, SubscriptionGroupConfig, _)| {
+            queues == self.queues
+                && group.retry_max_times == self.retries_max
+                && group.orderly == self.is_orderly_group
+        };
+        queues_of(self.node, self.request, self.source).is_ok_and(is_unchanged)
             && !self.request.is_backlogged()
     }
 

@@ -8,7 +8,8 @@
 //! 1. A connection pulls or commits for a group, but has queried no offset of it. Its consumer has
 //!    thus taken its queues over an earlier connection.
 //! 2. The node asks the client for its settings and its queues (`GET_CONSUMER_RUNNING_INFO`). It
-//!    stops if all queues are pulled again, or if a rebalance is not known to be safe.
+//!    stops if all queues are pulled again, or if a rebalance is not known to be safe. It waits
+//!    while the client has messages that it has not finished.
 //! 3. The node hides the group's members from that connection, and asks the client to rebalance.
 //!    The client commits its offsets and drops its queues.
 //! 4. The node shows the members again, and asks for another rebalance. The client takes its
@@ -16,8 +17,8 @@
 //!
 //! # Safety
 //!
-//! No other member sees the false list, so no queue changes its owner. A wrong guess repeats the
-//! messages that the client has not committed. A client that does not learn an offset in step 4
+//! No other member sees the false list, so no queue changes its owner. A rebalance repeats everything
+//! after the oldest unfinished message, so only a client without one is forced. A client that does not learn an offset in step 4
 //! starts at its `consumeFromWhere`, and can skip messages. `rules` excludes the clients that do so
 //! after a timeout, and requires a stored offset in each queue. `offsets` never responds with an
 //! error that the other clients would take for a missing offset. If the topic or the group is
@@ -27,6 +28,7 @@ mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorumlog_api::limits::LogRateLimit;
@@ -39,7 +41,7 @@ use quorumlog_protocol::names;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::rules::{Obstacle, RunningInfo, Topic};
-use super::reconnections::{ConsumerKey, Watch, key_of};
+use super::reconnections::{Watch, key_of};
 use super::{Pulls, offsets};
 use crate::cluster::endpoint::needs;
 use crate::cluster::request::Request;
@@ -58,7 +60,7 @@ const HIDDEN_INTERVAL: Duration = Duration::from_millis(200);
 /// failed rebalance only after 20 s.
 const REMINDERS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
 /// The most client ids that are tried for one connection of the Go client.
-const CLIENT_IDS_MAX: usize = 8;
+const CLIENT_IDS_MAX: usize = 64;
 /// The most queues whose pulls are recorded for one consumer.
 const PULLED_MAX: usize = 1024;
 /// The approximate memory of a [`Watch`] in bytes, without its group's name.
@@ -199,13 +201,18 @@ impl Consumer {
             &info,
             &self.node.config.broker_name,
         )?;
+        self.check_pulls(&info)?;
         let turn = self.node.reconnections.turns.acquire();
         let turn = timeout_at(give_up, turn).await;
         let _turn = turn.or(Err(Obstacle::NotServing))?;
-        self.check_pulls(&info)?;
         self.check_group(&info).await?;
-        self.begin_cooldown(&info)?;
+        // The client may have pulled during these waits.
+        let info = self.running_info(&client_id).await;
+        let info = info.ok_or(Obstacle::NoReport)?;
+        self.check_pulls(&info)?;
         self.keep_offsets(&info);
+        let forced = &self.node.reconnections.forced;
+        forced.fetch_add(1, Ordering::Relaxed);
 
         let _hidden = self
             .node
@@ -236,9 +243,10 @@ impl Consumer {
         let matched = registry.consumers_on(self.channel.id()).into_iter();
         let matched = matched.filter(|(group, _)| *group == self.group);
         let mut ids: Vec<_> = matched.map(|(_, id)| id).collect();
-        if ids.is_empty() {
-            ids = registry.members(&self.group);
-        }
+        // A connection is matched to only some of the members at its address.
+        let mut others = registry.members_near(&self.group, self.caller.address.ip());
+        others.retain(|id| !ids.contains(id));
+        ids.extend(others);
         ids.truncate(match self.caller.sdk.language {
             Language::GO => CLIENT_IDS_MAX,
             _ => 1,
@@ -264,15 +272,14 @@ impl Consumer {
         self.node.cluster.limits.pacer.paced(parse).await
     }
 
-    /// Checks that some queue of the consumer has had no pull on this connection.
+    /// Checks that some queue of the consumer has had no pull on this connection, and that a
+    /// rebalance would repeat nothing.
     fn check_pulls(&self, info: &RunningInfo) -> Result<(), Obstacle> {
         let lacks_pull = self.with_watch(|watch| {
             let pulled = watch.pulled.as_ref();
             pulled.is_some_and(|pulled| keys_of(info).any(|key| !pulled.contains(&key)))
         });
-        (lacks_pull == Some(true))
-            .then_some(())
-            .ok_or(Obstacle::NoLostPull)
+        rules::check_pulls(lacks_pull == Some(true), info)
     }
 
     /// Checks that the consumer will get the offset of each queue that it can take.
@@ -337,16 +344,6 @@ impl Consumer {
         });
         let offsets = offsets.collect();
         self.with_watch(|watch| watch.offsets = offsets);
-    }
-
-    fn begin_cooldown(&self, info: &RunningInfo) -> Result<(), Obstacle> {
-        let consumer = ConsumerKey {
-            group: self.group.clone(),
-            address: self.caller.address.ip(),
-            started: info.started,
-        };
-        let is_due = self.node.reconnections.begin_cooldown(consumer);
-        is_due.then_some(()).ok_or(Obstacle::RecentlyForced)
     }
 }
 

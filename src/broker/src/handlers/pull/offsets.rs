@@ -16,6 +16,7 @@ use crate::cluster::endpoint::{Endpoint, Prepared, client};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::handlers::context::errors::{truncate_for_remark, unreadable};
+use crate::handlers::retention::offsets::admit_commit;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pulls>] = &[
     client!(QueryOffset => read async consumer_offset, FreshRead).refusing(&refuse_consumer_offset),
@@ -111,14 +112,9 @@ fn contents(store: &Store, topic: &str, queue: i32) -> Contents {
 
 fn local_offset(node: &Pulls, args: &QueryOffsetRequest) -> KnownOffset {
     let (store, topic, queue) = (&node.store, &args.topic, args.queue);
-    let stored = store.consumer_offset(&args.group, topic, queue);
     // A client would otherwise skip the messages that retention has kept for it.
-    let first = || {
-        store
-            .queue_bounds(topic, queue)
-            .map_or(0, |(first, _)| first)
-    };
-    let stored = stored.or_else(|| store.keeps_unread(&args.group, topic).then(first));
+    let kept = store.kept_start(&args.group, topic, queue);
+    let stored = kept.or_else(|| store.consumer_offset(&args.group, topic, queue));
     let contents = contents(store, topic, queue);
     known_offset(
         stored,
@@ -239,6 +235,7 @@ fn commit(
         return Ok(ClientResponse::Done.into());
     }
     let (group, topic, queue) = (args.group.clone(), args.topic.clone(), args.queue);
+    let (offset, fence) = admit_commit(&node.retention, &group, &topic, queue, offset)?;
     // Idle consumers repeat their offsets every 5 s.
     let is_redundant = node.store.consumer_offset(&group, &topic, queue) == Some(offset);
     let command = match args.pulled_after {
@@ -269,7 +266,7 @@ fn commit(
     }
     let counted = node.charge_offsets(request, &args.group, &args.topic, &[args.queue])?;
     Ok(Prepared::Write(Write {
-        guards: vec![Box::new(counted)],
+        guards: vec![Box::new((counted, fence))],
         is_redundant,
         ..command.into()
     }))

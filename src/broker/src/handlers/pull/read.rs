@@ -20,7 +20,7 @@ use quorumlog_store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig}
 use tokio::time::{Instant, sleep_until};
 
 use super::Pulls;
-use super::rules::{check, limits, response as to_response};
+use super::rules::{check, check_access, limits, response as to_response};
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
@@ -131,6 +131,8 @@ async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
     let resumed = node
         .store
         .resume_offset(&pull.group, &pull.topic, pull.queue, pull.offset);
+    let kept = || node.store.kept_start(&pull.group, &pull.topic, pull.queue);
+    let resumed = resumed.or_else(|| kept().filter(|_| pull.offset > found.max));
     found.next = resumed.unwrap_or(found.next);
     // The first offset of a queue never decreases, so the master has deleted these messages too. An
     // offset beyond the end may be valid at the master.
@@ -262,6 +264,34 @@ fn plan(node: &Pulls, pull: &PullRequest, request: &Request) -> Result<Plan, Ref
         filter,
         topic_sys_flag: topic.sys_flag,
     })
+}
+
+/// Returns a response that makes the client repeat a pull at the same offset.
+pub(crate) fn unmoved(node: &Pulls, request: &Request) -> Outcome {
+    let pull: &PullRequest = request.payload();
+    let plan = plan(node, pull, request)?;
+    Ok(retry_immediately(node, &plan, pull.offset))
+}
+
+/// Fails if the group or the topic has lost its permission while a pull has waited.
+fn check_still_permitted(node: &Pulls, plan: &Plan) -> Result<(), Refusal> {
+    let (group, topic) = (&plan.group.name, &plan.topic);
+    match check_access(
+        group,
+        topic,
+        node.store.group(group),
+        node.store.topic(topic),
+    ) {
+        Err(refusal)
+            if matches!(
+                refusal.cause(),
+                Some(Cause::GroupForbidden | Cause::TopicForbidden)
+            ) =>
+        {
+            Err(refusal)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Estimates the bytes of records with which the leader would respond to a forwarded pull now.
@@ -409,6 +439,7 @@ async fn long_poll(
         }
         let end = node.store.queue_bounds(&plan.topic, plan.queue);
         if end.is_some_and(|(_, end)| end != from) {
+            check_still_permitted(node, plan)?;
             let found = read(node, request, plan, from, request.bytes_max_after_wait()).await?;
             if found.status == PullStatus::Found
                 || found.status.is_offset_moved()

@@ -1,34 +1,22 @@
 //! The state with which `lost_pulls` recognizes reconnected consumers, and bounds its work.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::IpAddr;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use quorumlog_api::limits::Permit;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The shortest time between two forced rebalances of one consumer. Each discards the results of
-/// its running listeners.
-const COOLDOWN: Duration = Duration::from_secs(20);
 /// The most consumers whose group is checked or whose members are hidden at a time.
 const CONCURRENT_MAX: usize = 256;
 
 pub(super) struct Reconnections {
     /// The groups in which each connection consumes.
     watches: Mutex<BTreeMap<u64, BTreeMap<String, Watch>>>,
-    forced: Mutex<Cooldowns>,
     pub turns: Semaphore,
-}
-
-/// The consumers that were forced within [`COOLDOWN`].
-#[derive(Default)]
-struct Cooldowns {
-    consumers: BTreeSet<ConsumerKey>,
-    /// The end of each cooldown, earliest first.
-    ends: VecDeque<(Instant, ConsumerKey)>,
+    /// The number of forced rebalances.
+    pub forced: AtomicU64,
 }
 
 /// One consumer group on one connection.
@@ -45,20 +33,11 @@ pub(super) fn key_of(topic: &str, queue: i32) -> u64 {
     xxh3_64_with_seed(topic.as_bytes(), queue as u64)
 }
 
-/// The identity of a consumer across its connections.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ConsumerKey {
-    pub group: String,
-    pub address: IpAddr,
-    /// The start time that the consumer reports.
-    pub started: i64,
-}
-
 impl Reconnections {
     pub fn new() -> Reconnections {
         Reconnections {
             watches: Mutex::default(),
-            forced: Mutex::default(),
+            forced: AtomicU64::new(0),
             turns: Semaphore::new(CONCURRENT_MAX),
         }
     }
@@ -82,18 +61,5 @@ impl Reconnections {
 
     pub fn remove(&self, connection: u64) {
         self.watches.lock().remove(&connection);
-    }
-
-    /// Records a forced rebalance. Returns false instead if the previous one is too recent.
-    pub fn begin_cooldown(&self, consumer: ConsumerKey) -> bool {
-        let (mut forced, now) = (self.forced.lock(), Instant::now());
-        while let Some((_, ended)) = forced.ends.pop_front_if(|(end, _)| *end <= now) {
-            forced.consumers.remove(&ended);
-        }
-        let is_due = forced.consumers.insert(consumer.clone());
-        if is_due {
-            forced.ends.push_back((now + COOLDOWN, consumer));
-        }
-        is_due
     }
 }

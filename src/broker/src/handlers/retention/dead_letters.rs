@@ -71,6 +71,18 @@ fn decide<E>(
     })
 }
 
+/// Returns the group with the most kept letters before position `end`, if there are any.
+pub(super) async fn main_owner(
+    node: &Retention,
+    count_max: u64,
+    end: Option<Position>,
+) -> Result<Option<String>, Refusal> {
+    let kept = node.blocking(move |store| store.kept_letters(count_max, end.unwrap_or(0)));
+    let kept = kept.await?.map_err(unreadable)?.into_iter();
+    let most = kept.max_by_key(|letters| letters.offsets.end - letters.offsets.start);
+    Ok(most.map(|letters| letters.group))
+}
+
 /// Copies the kept letters that are located before position `before`.
 pub(super) async fn copy_before(
     node: &Proposing<Retention>,

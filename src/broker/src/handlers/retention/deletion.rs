@@ -18,9 +18,11 @@ use tokio::time::{Instant, sleep};
 
 use super::Retention;
 use super::dead_letters::{self, LetterPlan};
-use super::effect::is_purged;
+use super::effect::{DeletionEffect, is_purged};
 use super::fence::Ticket;
+use super::hindrance::Hindrance;
 use super::limits::CommonLimits;
+use super::offsets;
 use crate::cluster::endpoint::Prepared;
 use crate::cluster::write::Write;
 use crate::handlers::context::Proposing;
@@ -28,20 +30,6 @@ use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::copy_forward::{self, Candidates, Planner};
 use crate::handlers::pending::{capacity, delivery};
 
-const NO_SPACE: &str =
-    "the disk is too full to record a deletion (docs/guides/runbooks.md#free-disk-space)";
-
-const HELD_BY_PENDING: &str = "pending messages fill more than half of the oldest segments, so \
-                               copying them would free too little space. Deletion resumes when \
-                               they are delivered, or when more segments are due for deletion";
-const HELD_BY_POPPED: &str = "the disk has no room for copies of the POP messages in flight in \
-                              the oldest segment. Acknowledge them, delete their groups with \
-                              their offsets, or free disk space";
-const HELD_BY_UNREAD: &str = "a protected consumer group has unread messages in the oldest \
-                              segment. `quorumlog status` names the group";
-const HELD_BY_LETTERS: &str = "dead letters fill more than half of the oldest segments. Deletion \
-                               resumes when they are resent or purged, or when more segments are \
-                               due for deletion";
 /// The maximum number of losses that one round logs.
 const LOGGED_LOSSES_MAX: usize = 20;
 /// A trim that deletes nothing.
@@ -77,18 +65,21 @@ pub(crate) async fn run(node: Proposing<Retention>) {
     loop {
         sleep(node.config.retention.interval).await;
         node.effect.save(&node).await;
-        let why = match node.cluster.group.gate(WriteKind::Reclaim) {
-            Err(full @ LogRefusal::WitnessFull) => Some(full.to_string()),
+        let result = match node.cluster.group.gate(WriteKind::Reclaim) {
+            Err(LogRefusal::WitnessFull) => Err(Refusal::WitnessFull),
             Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) => {
-                Some(NO_SPACE.to_string())
+                Ok(Progress::HeldBack(Hindrance::NoSpace))
             }
-            _ if !node.cluster.accepts(WriteKind::Reclaim) => None,
-            _ => match round(&node, &mut planner).await {
-                Ok(Progress::Complete | Progress::Partial) => None,
-                Ok(Progress::HeldBack(why)) => Some(why.to_string()),
-                Err(refusal) => Some(refusal.to_string()),
-            },
+            _ if !node.cluster.accepts(WriteKind::Reclaim) => Ok(Progress::Complete),
+            _ => round(&node, &mut planner).await,
         };
+        let (hindrance, why) = match result {
+            Ok(Progress::Complete | Progress::Partial) => (None, None),
+            Ok(Progress::HeldBack(why)) => (Some(why.clone()), Some(why.to_string())),
+            Err(refusal) => (None, Some(refusal.to_string())),
+        };
+        *node.hindrance.write() = hindrance;
+        node.skipped.prune(&node.store);
         if let Some(why) = why.as_ref().filter(|_| why != last_error) {
             tracing::warn!("retention cannot delete old messages: {why}");
         }
@@ -122,14 +113,14 @@ fn log_losses(node: &Retention, logged_ms: Option<i64>) -> Option<i64> {
 }
 
 /// The result of a retention round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Progress {
     /// No segment is due for deletion any more.
     Complete,
     /// The next round can delete more.
     Partial,
     /// The oldest segment cannot be deleted, for the given reason.
-    HeldBack(&'static str),
+    HeldBack(Hindrance),
 }
 
 /// Returns the size of the retained log in bytes.
@@ -176,10 +167,14 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
             forced
         };
     let before = node.store.trimmed();
-    let target = Target::sparing_unread(node, keys, wanted).await?;
+    let mut target = Target::sparing_unread(node, keys, wanted).await?;
+    if target.position < wanted {
+        offsets::skip_unmatched(node, wanted).await?;
+        target = Target::sparing_unread(node, keys, wanted).await?;
+    }
     let progress = match delete_up_to(node, planner, forced, target).await {
-        Ok(Progress::Complete) if wanted > before && node.store.trimmed() == before => {
-            Ok(Progress::HeldBack(HELD_BY_UNREAD))
+        Ok(Progress::Complete) if node.store.trimmed() == before => {
+            without_deletion(node, wanted > before).await
         }
         progress => progress,
     };
@@ -206,6 +201,23 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
         Some(why) if !ends.is_empty() => progress.and(Err(Refusal::Busy(why.to_string()))),
         _ => progress,
     }
+}
+
+/// Returns the result of a round that has tried to delete nothing, although a segment may be due.
+async fn without_deletion(node: &Retention, is_due: bool) -> Result<Progress, Refusal> {
+    let hindrance = if is_due {
+        let holders = node.blocking(Store::groups_holding_the_log);
+        let holders = holders.await?.map_err(unreadable)?;
+        (!holders.is_empty()).then_some(Hindrance::Unread(holders))
+    } else if node.cluster.check_space(WriteKind::Messages).is_err() && is_purged(node) {
+        match node.deletion_effect() {
+            DeletionEffect::Frees => Some(Hindrance::NothingDue),
+            _ => Some(Hindrance::FreesNothing),
+        }
+    } else {
+        None
+    };
+    Ok(hindrance.map_or(Progress::Complete, Progress::HeldBack))
 }
 
 /// The position up to which a round deletes.
@@ -273,7 +285,7 @@ async fn delete_up_to(
         return Ok(Progress::Partial);
     }
     if is_held {
-        return Ok(Progress::HeldBack(HELD_BY_POPPED));
+        return Ok(Progress::HeldBack(Hindrance::Popped));
     }
     copy_and_trim(node, planner, forced, target).await
 }
@@ -303,7 +315,8 @@ async fn copy_and_trim(
             let pending = candidates(node, if can_shrink { forced } else { 0 }, target.position);
             let before = planner.plan(node, pending).await?;
             let Some(before) = before.filter(|_| before > reach) else {
-                let why = reach.map_or(HELD_BY_PENDING, |_| HELD_BY_LETTERS);
+                let owner = dead_letters::main_owner(node, target.letters_max, reach).await?;
+                let why = owner.map_or(Hindrance::Pending, Hindrance::DeadLetters);
                 return Ok(Progress::HeldBack(why));
             };
             copy_forward::copy_before(node, before).await?;

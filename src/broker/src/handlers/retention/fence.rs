@@ -8,9 +8,15 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_api::Refusal;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
 use crate::cluster::write::Guard;
+
+/// Returns the refusal of a write that [`Fence::admit_protection`] has not admitted.
+pub(super) fn deletion_in_progress() -> Refusal {
+    Refusal::Busy("a deletion of old messages is in progress: retry".into())
+}
 
 #[derive(Default)]
 struct Counts {

@@ -4,10 +4,13 @@ mod dead_letters;
 pub(super) mod deletion;
 pub(super) mod effect;
 mod fence;
+mod hindrance;
 pub(super) mod limits;
+pub(super) mod offsets;
 pub(super) mod protection;
 mod recount;
 mod report;
+mod skipped;
 mod state;
 
 use quorumlog_raft::tasks::Tasks;

@@ -11,9 +11,13 @@ use quorumlog_config::RetentionConfig;
 use quorumlog_protocol::attributes::KEEP_UNREAD;
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_store::{Store, StoreError, SubscriptionGroupConfig};
-use tokio::time::sleep;
+use serde::Deserialize;
+use tokio::time::timeout;
 
-use super::{ProtectionReport, Retention};
+use super::fence::deletion_in_progress;
+use super::hindrance::Hindrance;
+use super::{ProtectionReport, Retention, offsets};
+use crate::cluster::PEER_QUERY_TIMEOUT;
 use crate::cluster::write::Write;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::support::{self, Capability};
@@ -72,9 +76,8 @@ pub(crate) fn admit(
     }
     // A queued release can turn any other write of a protected group into an extension.
     if !wanted.is_empty() {
-        let busy = || Refusal::Busy("a deletion of old messages is in progress: retry".into());
-        let guard = node.fence.admit_protection().ok_or_else(busy)?;
-        write.guards.push(guard);
+        let guard = node.fence.admit_protection();
+        write.guards.push(guard.ok_or_else(deletion_in_progress)?);
     }
     // A deletion also ends the POP messages in flight, which can hold the log.
     if transition == Transition::Release || (before.is_some() && after.is_none()) {
@@ -89,8 +92,11 @@ pub(crate) fn admit(
 /// # Errors
 ///
 /// Returns an unknown outcome if an earlier trim will still delete unread messages of the group.
-pub(crate) fn confirm(store: &Store, group: &str) -> Result<(), Refusal> {
-    if store.deferred_trim_deletes_unread(group) {
+pub(crate) fn confirm(node: &Retention, group: &str) -> Result<(), Refusal> {
+    if node.store.is_protected(group) {
+        node.has_protected.notify_one();
+    }
+    if node.store.deferred_trim_deletes_unread(group) {
         return Err(Refusal::Unknown(format!(
             "the settings of {group} are stored, but an earlier deletion of its unread messages \
              has not ended. Repeat the request until it succeeds"
@@ -99,13 +105,17 @@ pub(crate) fn confirm(store: &Store, group: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Updates the findings periodically. Followers need them too, because the node that a producer is
-/// connected to names the group in a refusal. Never returns.
+/// Updates the findings, and the cause that this node adds to a refusal for space. Never returns.
 pub(super) async fn watch(node: Proposing<Retention>) {
     loop {
-        sleep(WATCH_INTERVAL).await;
+        let _ = timeout(WATCH_INTERVAL, node.has_protected.notified()).await;
         if node.cluster.accepts(WriteKind::State) {
             node.cluster.backlog.reset();
+        }
+        if node.cluster.accepts(WriteKind::Reclaim)
+            && let Err(error) = offsets::repair_all(&node).await
+        {
+            tracing::debug!(%error, "cannot repair the offsets of the protected groups");
         }
         let (keys, now_ms) = (node.live().retention.clone(), node.log_time_ms());
         let is_tight = is_tight(&node);
@@ -115,8 +125,44 @@ pub(super) async fn watch(node: Proposing<Retention>) {
             if report.groups > 0 {
                 report.older_nodes = support::nodes_without(&node, Capability::KeepUnread);
             }
+            report
+                .holding
+                .retain(|group| !may_want_nothing(&node, group));
+            report.holding.truncate(NAMED_MAX);
             node.cluster.backlog.set_holders(holders);
             *node.protection.write() = report;
+        }
+        let advice = leaders_advice(&node, is_tight).await;
+        node.cluster.backlog.set_advice(advice);
+    }
+}
+
+/// Returns whether a round may yet find that no message of the oldest segment matches the filters
+/// of a group.
+fn may_want_nothing(node: &Retention, group: &str) -> bool {
+    let has_held = matches!(
+        &*node.hindrance.read(),
+        Some(Hindrance::Unread(groups)) if groups.iter().any(|name| name == group)
+    );
+    let is_selective = |topic: &str| offsets::selective_filter(node, group, topic).is_some();
+    let config = node.store.group(group);
+    !has_held && config.is_some_and(|config| config.kept_topics().any(is_selective))
+}
+
+/// Returns why the leader can free no space. A follower asks only if its clients may need that.
+async fn leaders_advice(node: &Retention, is_tight: bool) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Reported {
+        space_advice: Option<String>,
+    }
+    let cluster = &node.cluster;
+    let is_needed = cluster.backlog.take_refusals() || is_tight;
+    match cluster.leadership().leader()? {
+        leader if leader == node.id() => node.space_advice(),
+        _ if !is_needed => None,
+        leader => {
+            let report = cluster.report_of::<Reported>(leader, PEER_QUERY_TIMEOUT);
+            report.await?.space_advice
         }
     }
 }
@@ -132,17 +178,16 @@ fn survey(
     if groups == 0 {
         return Ok(Default::default());
     }
-    let mut holding = store.groups_holding_the_log()?;
+    let holding = store.groups_holding_the_log()?;
     let holders = holding.iter().cloned().collect();
     let is_urgent = is_tight
         || keys.bytes.is_some_and(|kept| beyond_oldest(store) >= kept)
         || store.older_than(i64::from(keys.hours) * 3_600_000, now_ms)? > 0;
-    holding.truncate(if is_urgent { NAMED_MAX } else { 0 });
     let mut broadcasting = store.protected_groups(|group| group.broadcast_enable);
     broadcasting.truncate(NAMED_MAX);
     let report = ProtectionReport {
         groups,
-        holding,
+        holding: if is_urgent { holding } else { Vec::new() },
         broadcasting,
         older_nodes: Vec::new(),
     };

@@ -4,16 +4,21 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 
 use super::effect::{DeletionEffect, EffectWatch};
 use super::fence::Fence;
+use super::hindrance::Hindrance;
 use super::limits::VoterLimits;
 use super::report::ProtectionReport;
+use super::skipped::Skipped;
+use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::pending::Pending;
 
 pub(crate) struct Retention {
     context: Arc<Context>,
+    pub(super) clients: Arc<Clients>,
     pub(super) pending: Arc<Pending>,
     /// Whether an admin has requested the deletion of expired segments, and it is incomplete.
     pub(super) expiry_requested: AtomicBool,
@@ -21,19 +26,28 @@ pub(crate) struct Retention {
     pub(super) effect: EffectWatch,
     pub(super) fence: Fence,
     pub(super) protection: RwLock<ProtectionReport>,
+    /// Is notified when this leader has applied the settings of a protected group.
+    pub(super) has_protected: Notify,
+    pub(super) skipped: Skipped,
+    /// The result of the latest round, if this node leads.
+    pub(super) hindrance: RwLock<Option<Hindrance>>,
 }
 
 impl_feature!(Retention);
 
 impl Retention {
-    pub fn new(context: Arc<Context>, pending: Arc<Pending>) -> Self {
+    pub fn new(context: Arc<Context>, clients: Arc<Clients>, pending: Arc<Pending>) -> Self {
         Retention {
             expiry_requested: AtomicBool::new(false),
             voter_limits: VoterLimits::new(),
             effect: EffectWatch::load(&context),
             fence: Fence::default(),
             protection: RwLock::default(),
+            has_protected: Notify::new(),
+            skipped: Skipped::default(),
+            hindrance: RwLock::default(),
             context,
+            clients,
             pending,
         }
     }
@@ -41,6 +55,11 @@ impl Retention {
     /// Returns the latest findings about the protected consumer groups.
     pub fn protection_report(&self) -> ProtectionReport {
         self.protection.read().clone()
+    }
+
+    /// Returns why this leader's latest round could free no space, with the remedy.
+    pub fn space_advice(&self) -> Option<String> {
+        self.hindrance.read().as_ref().map(Hindrance::to_string)
     }
 
     /// Returns whether a forced deletion would free space on this node's disk.

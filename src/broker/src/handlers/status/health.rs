@@ -80,6 +80,8 @@ pub struct NodeReport {
     pub deletion_effect: DeletionEffect,
     /// The findings about the consumer groups that keep their unread messages.
     pub protection: ProtectionReport,
+    /// On the leader: the reason why retention frees no space, with its remedy.
+    pub space_advice: Option<String>,
     /// Findings that need attention, but do not affect the group's health.
     pub warnings: Vec<String>,
     /// The position of the oldest retained log entry.

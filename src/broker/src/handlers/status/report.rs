@@ -115,6 +115,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
         deletes_forcibly: warnings::deletes_forcibly(node),
         deletion_effect: node.retention.deletion_effect(),
         protection: node.retention.protection_report(),
+        space_advice: node.retention.space_advice(),
         messages_in: node.store.stored_total().count.messages,
         messages_out: node.traffic.served_total().messages,
         refused: cluster.stats.send_results.failures(),
@@ -162,6 +163,9 @@ fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeR
     let mut warnings = warnings::of_node(node, report.leads());
     warnings.extend(warnings::of_retention(report));
     warnings.extend(report.replicas.iter().filter_map(backlog::warning));
+    warnings.extend(warnings::of_conflicts(
+        node.clients.registry().conflicts(None),
+    ));
     warnings.extend(backup::warnings(report));
     warnings.extend(report.has_given_way.then(reasons::gave_way));
     report.warnings = warnings.into_iter().map(|why| report.record(why)).collect();

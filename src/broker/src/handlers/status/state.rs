@@ -9,6 +9,7 @@ use parking_lot::{Mutex, RwLock};
 use super::address::AddressWatch;
 use super::backlog::WitnessSpaces;
 use super::health::BackupStatus;
+use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::retention::Retention;
 use crate::tls::Acceptor;
@@ -25,6 +26,7 @@ pub(super) struct PlacementStatus {
 /// The source of a node's status reports.
 pub struct Reporting {
     context: Arc<Context>,
+    pub(super) clients: Arc<Clients>,
     pub(super) retention: Arc<Retention>,
     /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
     /// thread.
@@ -45,7 +47,11 @@ pub struct Reporting {
 impl_feature!(Reporting);
 
 impl Reporting {
-    pub(crate) fn new(context: Arc<Context>, retention: Arc<Retention>) -> Self {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        clients: Arc<Clients>,
+        retention: Arc<Retention>,
+    ) -> Self {
         Reporting {
             age_read_lock: Arc::default(),
             placement: RwLock::default(),
@@ -56,6 +62,7 @@ impl Reporting {
             backup_host: Mutex::default(),
             tls: OnceLock::new(),
             context,
+            clients,
             retention,
         }
     }

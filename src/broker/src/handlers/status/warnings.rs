@@ -18,6 +18,7 @@ const FILL_WARNING: f64 = 0.8;
 const RECENT: Duration = Duration::from_secs(300);
 /// The time for which the deletion of unread messages is reported, in ms.
 const LOSS_REPORTED_MS: i64 = 3_600_000;
+const CONFLICTS_NAMED_MAX: usize = 5;
 
 /// Returns the findings of this node that do not affect the group's health.
 pub(super) fn of_node(node: &Context, leads: bool) -> Vec<Reason> {
@@ -64,6 +65,13 @@ pub(super) fn of_retention(report: &NodeReport) -> Vec<Reason> {
         ));
     }
     warnings
+}
+
+/// Returns a warning that names some of the groups and topics with conflicting filters.
+pub(super) fn of_conflicts(conflicts: Vec<(String, String)>) -> Option<Reason> {
+    let named = conflicts.iter().take(CONFLICTS_NAMED_MAX);
+    let named = Vec::from_iter(named.map(|(group, topic)| format!("{group} ({topic})")));
+    (!named.is_empty()).then(|| reasons::filters_conflict(named.join(", ")))
 }
 
 /// Returns the [fill](quorumlog_api::limits::Limits::fill) of a limit, if this node enforces it on a total.

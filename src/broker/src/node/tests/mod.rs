@@ -617,6 +617,8 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let routes = Endpoints::new(&[&SLOW_READ], &[]);
     let tasks = &server.running.tasks;
     let observers = crate::cluster::router::Observers {
+        filter_change: |_, _| None,
+        unmoved: |_, _| unreachable!("no filter changes"),
         admitted: |_, _| {},
         relayed: |_, _, outcome, _| outcome,
         parked: |_, _, _| unreachable!("the test has no long poll"),

@@ -227,9 +227,9 @@ async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopRespon
     let node = call.node();
     let group = &pop.source.group;
     loop {
-        let mut pop = pop.clone();
-        pop.source.long_poll = until.saturating_duration_since(Instant::now());
-        let outcome = call.request(ClientRequest::Pop(pop)).await;
+        let mut attempt = pop.clone();
+        attempt.source.long_poll = until.saturating_duration_since(Instant::now());
+        let outcome = call.request(ClientRequest::Pop(attempt)).await;
         let has_time = Instant::now() < until;
         match outcome {
             Ok(ClientResponse::Pop(popped)) if !popped.records.is_empty() => return Ok(popped),
@@ -245,7 +245,15 @@ async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopRespon
         node.cluster
             .reaches_read_index(left.min(CATCH_UP_TIMEOUT))
             .await;
-        if node.is_group_deleted_within(group, begun.elapsed()) {
+        // So does a new filter, and the next pop would skip the messages that only it matches.
+        let is_outdated = |known: &Subscription| {
+            known.topic == pop.source.topic && known.expression != pop.expression
+        };
+        let has_new_filter = call.session().has(|client| {
+            let mut consumer = client.consumer.iter();
+            consumer.any(|consumer| consumer.subscriptions.iter().any(is_outdated))
+        });
+        if has_new_filter || node.is_group_deleted_within(group, begun.elapsed()) {
             return Err(nothing());
         }
     }

@@ -112,6 +112,7 @@ impl Scraper {
         limits(&mut out, node, report);
         last_backup(&mut out, &node.config, report);
         protection(&mut out, report);
+        consumers(&mut out, node, self.keys.topics_max);
         security(&mut out, &self.tls);
         self.messages_in(&mut out, node);
         self.messages_out(&mut out, node);
@@ -124,6 +125,7 @@ impl Scraper {
             lags(&mut out, node, self.keys.topics_max, &mut self.lag_hints);
             dead_letters(&mut out, node, self.keys.topics_max);
             deleted_unread(&mut out, node, self.keys.topics_max);
+            kept_topics(&mut out, node, self.keys.topics_max);
             waiting(&mut out, node);
         }
         if let Some(metrics) = node.cluster.stats.metrics.get() {
@@ -499,6 +501,43 @@ fn protection(out: &mut Series, report: &NodeReport) {
     out.put("quorumlog_protection_incomplete", &[], (!works).into());
     for group in found.holding.iter().filter(|_| report.leads()) {
         out.put("quorumlog_log_held", &[("consumer_group", group)], 1.0);
+    }
+}
+
+/// Exports the number of groups that keep each of the first `named_max` kept topics, and the rest as
+/// one sum. That sum is also exported if it is 0.
+fn kept_topics(out: &mut Series, node: &Node, named_max: usize) {
+    let mut counts = BTreeMap::<String, u64>::new();
+    let protected = node.store.protected_groups(|_| true).into_iter();
+    for group in protected.filter_map(|name| node.store.group(&name)) {
+        for topic in group.kept_topics() {
+            *counts.entry(topic.to_string()).or_default() += 1;
+        }
+    }
+    let rest = counts.values().skip(named_max).sum();
+    let named = counts.iter().take(named_max);
+    let named = named.map(|(topic, count)| (topic.as_str(), *count));
+    for (topic, count) in named.chain([(OTHER, rest)]) {
+        out.put(
+            "quorumlog_protected_groups",
+            &[("topic", topic)],
+            count as f64,
+        );
+    }
+}
+
+fn consumers(out: &mut Series, node: &Node, named_max: usize) {
+    let forced = node.pull.forced_rebalances();
+    out.put("quorumlog_forced_rebalances_total", &[], forced as f64);
+    for (group, topic) in node
+        .clients
+        .registry()
+        .conflicts(None)
+        .iter()
+        .take(named_max)
+    {
+        let labels = [("consumer_group", &**group), ("topic", &**topic)];
+        out.put("quorumlog_filter_conflict", &labels, 1.0);
     }
 }
 

@@ -44,6 +44,11 @@ impl Lag {
 }
 
 fn lags_of(node: &Node, group: &str) -> Vec<Lag> {
+    // The offsets from before a change to broadcasting stand still for ever.
+    if node.clients.registry().registered(group, "").broadcasting && !node.store.is_protected(group)
+    {
+        return Vec::new();
+    }
     let lag = |queues: &[QueueLag]| Lag {
         group: group.to_string(),
         topic: queues[0].topic.clone(),

@@ -1,17 +1,18 @@
 //! One group in the client registry: its members, their connections and their subscriptions.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_api::limits::Permit;
 use quorumlog_api::{Caller, ClientChannel};
 use quorumlog_protocol::body::{ConsumeType, MessageModel, Subscription};
+use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
 use super::bounds::subscription_bytes;
-use crate::handlers::clients::subscription::SubscriptionData;
+use crate::handlers::clients::subscription::{SubscriptionData, filter_hash};
 
 /// The number of members of the largest consumer group that is notified of every change
 /// immediately. A larger group is notified at most once per [`NOTIFY_INTERVAL`].
@@ -19,6 +20,8 @@ const SMALL_GROUP: usize = 4;
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) type Channel = Arc<dyn ClientChannel>;
+/// The [`filter_hash`] of each topic that a member subscribes to.
+pub(crate) type Filters = BTreeMap<String, u64>;
 
 /// The source of a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,10 +46,22 @@ pub(super) struct Consumers {
 
 pub(super) struct Topic {
     pub subscription: Arc<SubscriptionData>,
-    /// The number of members that subscribe to the topic. With this count, a heartbeat need not
+    /// Is set when `subscription` gets another filter.
+    pub filter_change: Arc<SetOnce<()>>,
+    /// The number of members with each [`filter_hash`]. With these counts, a heartbeat need not
     /// scan the other members.
-    members: usize,
+    members: BTreeMap<u64, usize>,
+    /// The time since which the members have had different filters.
+    pub conflict_since: Option<Instant>,
     _permit: Permit,
+}
+
+impl Topic {
+    /// Returns whether all members that subscribe to the topic have the filter of `subscription`.
+    pub fn is_agreed(&self) -> bool {
+        let hash = filter_hash(&self.subscription.data);
+        self.members.keys().eq([&hash])
+    }
 }
 
 /// A client in a group. The client may have several connections, for example to the broker port and
@@ -55,7 +70,7 @@ pub(super) struct Topic {
 pub(super) struct Member {
     /// The values are boxed, because a map reserves space for eleven of them.
     pub connections: BTreeMap<Location, Box<MemberConnection>>,
-    pub topics: BTreeSet<String>,
+    pub topics: Filters,
     pub topics_permit: Option<Permit>,
     /// The fingerprint of the heartbeat that supplied the member's subscriptions.
     pub fingerprint: Option<i64>,
@@ -73,34 +88,47 @@ pub(super) struct MemberConnection {
 /// the last heartbeat's topics to the whole group, so members with different topics overwrite each
 /// other.
 impl Consumers {
-    /// Adds the subscriptions of a member whose previous topics were `before`. Returns whether the
-    /// group gained a topic.
+    /// Adds the subscriptions of a member whose filters were `before`, and returns their filters.
     pub fn subscribe(
         &mut self,
         subscriptions: &[Subscription],
-        before: &BTreeSet<String>,
+        before: &Filters,
         charge: impl Fn(u64) -> Permit,
-    ) -> bool {
+    ) -> Filters {
         let announced = |data: &Subscription| Arc::new(SubscriptionData::new(data.clone()));
-        let count = self.topics.len();
-        let mut counted = BTreeSet::new();
+        let mut filters = Filters::new();
         for data in subscriptions {
+            let hash = filter_hash(data);
             let known = self.topics.entry(data.topic.clone());
             let known = known.or_insert_with(|| Topic {
                 subscription: announced(data),
-                members: 0,
+                filter_change: Arc::default(),
+                members: BTreeMap::new(),
+                conflict_since: None,
                 _permit: charge(subscription_bytes(data)),
             });
-            if data.version > known.subscription.data.version {
+            let current = &known.subscription.data;
+            let (current_hash, version) = (filter_hash(current), current.version);
+            // The member with the newest version has left, for example after a rollback. A member
+            // that has just changed to an older version may only have sent a delayed heartbeat.
+            let is_orphaned = !known.members.contains_key(&current_hash)
+                && before.get(&data.topic) == Some(&hash);
+            if data.version > version || is_orphaned {
+                if hash != current_hash {
+                    let _is_first = std::mem::take(&mut known.filter_change).set(());
+                }
                 known.subscription = announced(data);
                 known._permit = charge(subscription_bytes(data));
             }
             // A heartbeat may name a topic twice.
-            if !before.contains(&data.topic) && counted.insert(&data.topic) {
-                known.members += 1;
+            if let Entry::Vacant(first) = filters.entry(data.topic.clone()) {
+                *known.members.entry(*first.insert(hash)).or_default() += 1;
+            }
+            if known.members.len() > 1 {
+                known.conflict_since.get_or_insert_with(Instant::now);
             }
         }
-        self.topics.len() > count
+        filters
     }
 
     /// Schedules a rebalance notification and returns its due time, or `None` if a notification is
@@ -117,18 +145,21 @@ impl Consumers {
         Some(self.notified)
     }
 
-    /// Removes one member's subscriptions to `topics`. Returns whether the group lost a topic.
-    pub fn unsubscribe(&mut self, topics: &BTreeSet<String>) -> bool {
-        let count = self.topics.len();
-        for topic in topics {
-            if let Entry::Occupied(mut known) = self.topics.entry(topic.clone()) {
-                known.get_mut().members -= 1;
-                if known.get().members == 0 {
-                    known.remove();
-                }
+    /// Removes the subscriptions that [`Consumers::subscribe`] has added for one member.
+    pub fn unsubscribe(&mut self, filters: &Filters) {
+        for (name, hash) in filters {
+            let topic = self.topics.get_mut(name).expect("a member has the topic");
+            let count = topic.members.get_mut(hash).expect("a member is counted");
+            *count -= 1;
+            if *count == 0 {
+                topic.members.remove(hash);
+            }
+            match topic.members.len() {
+                0 => _ = self.topics.remove(name),
+                1 => topic.conflict_since = None,
+                _ => {}
             }
         }
-        self.topics.len() < count
     }
 }
 

@@ -142,12 +142,17 @@ impl State {
             return new_member;
         }
         member.fingerprint = Some(heartbeat.fingerprint);
-        let topics = data.subscriptions.iter().map(|s| s.topic.clone()).collect();
-        let before = std::mem::replace(&mut member.topics, topics);
-        let dropped = before.difference(&member.topics).cloned().collect();
         member.topics_permit = Some(charge(topic_list_bytes(&data.subscriptions)));
-        let new_topics = group.subscribe(&data.subscriptions, &before, charge);
-        group.unsubscribe(&dropped) || new_topics || new_member
+        let (before, count) = (std::mem::take(&mut member.topics), group.topics.len());
+        let filters = group.subscribe(&data.subscriptions, &before, charge);
+        let with_both = group.topics.len();
+        group
+            .members
+            .get_mut(client)
+            .expect("inserted above")
+            .topics = filters;
+        group.unsubscribe(&before);
+        new_member || with_both > count.min(group.topics.len())
     }
 
     /// Removes one registration; returns whether a consumer group changed.

@@ -6,7 +6,7 @@ use quorumlog_api::Language;
 use quorumlog_protocol::body::MessageQueue;
 use quorumlog_protocol::body::offsets::{read_member, read_rows};
 use quorumlog_raft::sabotage::{self, Sabotage};
-use serde::de::IgnoredAny;
+use serde::Deserialize;
 use serde_json::Value;
 
 /// The size of the largest report that is parsed, in bytes. It has about 700 queues.
@@ -22,10 +22,18 @@ pub(super) struct RunningInfo {
     is_concurrent_push: bool,
     /// The numbers of a version such as `v2.1.1`. It is empty for other forms.
     version: Vec<u32>,
-    /// The consumer's start time, which distinguishes the members at one address.
-    pub started: i64,
+    /// Whether the consumer may hold messages that its listener has not finished.
+    is_busy: bool,
     /// The queues that the consumer holds.
     pub queues: Vec<MessageQueue>,
+}
+
+/// RocketMQ's `ProcessQueueInfo`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct QueueInfo {
+    /// The number of messages that the client has pulled and not finished.
+    cached_msg_count: Option<i64>,
 }
 
 impl RunningInfo {
@@ -35,7 +43,7 @@ impl RunningInfo {
         let properties: BTreeMap<String, Value> = read_member(body, "properties")?;
         let text = |name| properties.get(name).and_then(Value::as_str).unwrap_or("");
         let numbers = text("PROP_CLIENT_VERSION").trim_start_matches('v');
-        let rows = read_rows::<IgnoredAny>(body, "mqTable")?;
+        let rows = read_rows::<QueueInfo>(body, "mqTable")?;
         Some(RunningInfo {
             is_concurrent_push: text("PROP_CONSUME_TYPE") == "CONSUME_PASSIVELY"
                 && text("PROP_CONSUMEORDERLY") == "false",
@@ -43,7 +51,7 @@ impl RunningInfo {
                 .split('.')
                 .map_while(|part| part.parse().ok())
                 .collect(),
-            started: text("PROP_CONSUMER_START_TIMESTAMP").parse().unwrap_or(0),
+            is_busy: rows.iter().any(|(_, row)| row.cached_msg_count != Some(0)),
             queues: rows.into_iter().map(|(queue, _)| queue).collect(),
         })
     }
@@ -58,7 +66,9 @@ pub(super) enum Obstacle {
     /// This node, the leader or the name servers do not respond in time.
     NotServing,
     NoLostPull,
-    RecentlyForced,
+    /// A rebalance would discard the running listeners, and repeat all later messages. The client
+    /// may also have stopped its pulls on purpose, because it holds too many messages.
+    Busy,
     /// An orderly consumer would unlock a queue after it has taken the queue again, or run two
     /// listeners on it. Other kinds of consumers were not examined.
     NotConcurrent,
@@ -74,7 +84,10 @@ pub(super) enum Obstacle {
 
 impl Obstacle {
     pub fn is_temporary(self) -> bool {
-        matches!(self, Obstacle::NoReport | Obstacle::NotServing)
+        matches!(
+            self,
+            Obstacle::NoReport | Obstacle::NotServing | Obstacle::Busy
+        )
     }
 }
 
@@ -112,6 +125,13 @@ pub(super) fn check_client(
     require(info.queues.iter().all(is_own), Obstacle::OtherBrokerGroup)
 }
 
+/// Checks that a consumer has lost a pull, and would receive no message again.
+pub(super) fn check_pulls(lacks_pull: bool, info: &RunningInfo) -> Result<(), Obstacle> {
+    require(lacks_pull, Obstacle::NoLostPull)?;
+    let is_idle = !info.is_busy || sabotage::on(Sabotage::BusyConsumerForced);
+    require(is_idle, Obstacle::Busy)
+}
+
 /// Checks a consumer group with all of its topics.
 pub(super) fn check_group(
     holds_locks: bool,
@@ -131,7 +151,7 @@ mod tests {
     use super::Obstacle::*;
     use super::*;
 
-    const REPORT: &str = r#"{"mqTable":{{"brokerName":"a","queueId":0,"topic":"t"}:{"locked":false}},
+    const REPORT: &str = r#"{"mqTable":{{"brokerName":"a","queueId":0,"topic":"t"}:{"cachedMsgCount":0}},
         "properties":{"PROP_CLIENT_VERSION":"v2.1.1","PROP_CONSUMEORDERLY":"false",
         "PROP_CONSUME_TYPE":"CONSUME_PASSIVELY"}}"#;
 
@@ -166,6 +186,20 @@ mod tests {
         ] {
             let info = RunningInfo::parse(REPORT.replace(from, to).as_bytes()).unwrap();
             assert_eq!(check_client(language, &info, "a"), expected, "{from} {to}");
+        }
+    }
+
+    #[test]
+    fn only_a_consumer_without_unfinished_messages_is_forced() {
+        for (lacks_pull, row, expected) in [
+            (true, r#""cachedMsgCount":0"#, Ok(())),
+            (true, r#""cachedMsgCount":1"#, Err(Busy)),
+            (true, "", Err(Busy)),
+            (false, r#""cachedMsgCount":1"#, Err(NoLostPull)),
+        ] {
+            let report = REPORT.replace(r#""cachedMsgCount":0"#, row);
+            let info = RunningInfo::parse(report.as_bytes()).unwrap();
+            assert_eq!(check_pulls(lacks_pull, &info), expected, "{row}");
         }
     }
 

@@ -1,0 +1,46 @@
+//! The causes for which retention frees no space, each with a remedy that works on a full disk.
+//!
+//! Only the leader's round can tell which cause applies. The other nodes copy its text from the
+//! leader's report, because the node of a producer adds it to a refusal.
+
+/// The reason why a round has not deleted the oldest segment.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Hindrance {
+    #[error(
+        "No message is due for deletion: delete other files, enlarge the disk, or lower \
+         fileReservedTime with `quorumlog config set` and run `quorumlog retention delete-expired`"
+    )]
+    NothingDue,
+    #[error(
+        "Deleted segments free no space: remove the hard links or snapshots of the data directory"
+    )]
+    FreesNothing,
+    /// Holds the groups with unread messages in the oldest segment. There is at least one.
+    #[error(
+        "Retention keeps the unread messages of consumer group {} (keep.unread): start its \
+         consumers, or release the group",
+        .0[0]
+    )]
+    Unread(Vec<String>),
+    /// Holds the group with the most letters in the segments that are due.
+    #[error(
+        "Dead letters fill the oldest segments (deadLetterReservedCount): run `quorumlog \
+         dead-letter purge {0}`, or enlarge the disk and resend them"
+    )]
+    DeadLetters(String),
+    #[error(
+        "Pending messages fill the segments that are due for deletion: wait for their delivery, \
+         recall them, or make more segments due with a lower fileReservedTime"
+    )]
+    Pending,
+    #[error(
+        "The disk has no room for copies of the POP messages in flight in the oldest segment: \
+         acknowledge them, delete their groups, or free disk space"
+    )]
+    Popped,
+    #[error(
+        "The disk is too full to record a deletion: delete other files, or lower diskReserveBytes \
+         (docs/guides/runbooks.md#free-disk-space)"
+    )]
+    NoSpace,
+}

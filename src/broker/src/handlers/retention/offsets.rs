@@ -1,0 +1,234 @@
+//! The offsets of protected groups, which must neither skip a message nor hold the log for nothing.
+//!
+//! # Offsets beyond the end
+//!
+//! A consumer would continue at the end of the queue. The leader therefore refuses such a commit.
+//! It moves an offset that is already stored to the first message, before the queue can reach it.
+//!
+//! # Messages that no member wants
+//!
+//! A lite pull consumer commits only the messages that it has received, so with a rare tag its offset
+//! stands still. Before a trim that the group would stop, the leader tests the messages against the
+//! filter of the connected members, and commits past those that do not match. The client goes on
+//! committing its older offset, which the leader raises again.
+
+use std::net::SocketAddrV4;
+use std::ops::Range;
+
+use quorumlog_api::{Caller, Cause, Refusal};
+use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::message::Record;
+use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::{Position, WriteKind};
+use quorumlog_store::format::command::QueueId;
+use quorumlog_store::{
+    Command, ReadLimits, ReadOutcome, Store, StoreError, SubscriptionGroupConfig,
+};
+
+use super::Retention;
+use super::fence::deletion_in_progress;
+use super::skipped::Key;
+use crate::cluster::write::{Guard, Write};
+use crate::handlers::clients::consumer_list::all_members;
+use crate::handlers::context::Proposing;
+use crate::handlers::context::errors::unreadable;
+use crate::handlers::pending::delivery;
+
+/// The most reads for one group and topic in a round. Each tests up to 4,096 tags, or 1 MiB of
+/// messages for an SQL92 filter.
+const READS_MAX: usize = 1024;
+const FIRST_MATCH: ReadLimits = ReadLimits {
+    messages_max: 1,
+    bytes_max: 1,
+};
+
+/// Returns the offset to store for a client's commit of `offset`, and a guard for that write.
+///
+/// # Errors
+///
+/// Fails if the group keeps the topic, and the offset is beyond the end of the queue, or
+/// moves back during a deletion.
+pub(crate) fn admit_commit(
+    node: &Retention,
+    group: &str,
+    topic: &str,
+    queue: i32,
+    offset: i64,
+) -> Result<(i64, Option<Guard>), Refusal> {
+    let store = &node.store;
+    // Apply corrects an offset from a discarded branch.
+    if !store.keeps_unread(group, topic)
+        || store.resume_offset(group, topic, queue, offset).is_some()
+    {
+        return Ok((offset, None));
+    }
+    let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
+    if offset > end {
+        return Err(Cause::InvalidParameter.refusal(format!(
+            "the offset {offset} is beyond the end {end} of queue {queue} of {topic}, so the \
+             protected group {group} would skip messages. Commit at most that end"
+        )));
+    }
+    let key = (group.into(), topic.into(), queue);
+    let offset = node.skipped.raise(&key, offset.max(min));
+    // A trim that was planned with the stored offset must not follow a lower one.
+    let moves_back = store.consumer_offset(group, topic, queue) > Some(offset);
+    let guard = moves_back.then(|| {
+        node.fence
+            .admit_protection()
+            .ok_or_else(deletion_in_progress)
+    });
+    Ok((offset, guard.transpose()?))
+}
+
+/// Returns the commits that move a group's offsets in a kept topic back from beyond the end.
+pub(crate) fn repairs(store: &Store, group: &str, topic: &str) -> Vec<Command> {
+    if !store.keeps_unread(group, topic) {
+        return Vec::new();
+    }
+    let since = store.applied_term_and_end().1;
+    let queues = store.lag(group, topic).into_iter();
+    let beyond = queues.filter(|queue| queue.offset > Some(queue.end));
+    let repair = |queue| {
+        let offset = store.kept_start(group, topic, queue)?;
+        Some(commit(&(group.into(), topic.into(), queue), offset, since))
+    };
+    beyond.filter_map(|queue| repair(queue.queue)).collect()
+}
+
+/// Proposes the [`repairs`] of all protected groups.
+pub(super) async fn repair_all(node: &Proposing<Retention>) -> Result<(), Refusal> {
+    let found = node.blocking(|store| {
+        let mut commits = Vec::new();
+        for group in protected(store) {
+            let topics = group.kept_topics_and_retries().into_iter();
+            commits.extend(topics.flat_map(|topic| repairs(store, &group.name, &topic)));
+        }
+        commits
+    });
+    propose(node, found.await?).await
+}
+
+fn protected(store: &Store) -> impl Iterator<Item = SubscriptionGroupConfig> {
+    let names = store.protected_groups(|_| true).into_iter();
+    names.filter_map(|name| store.group(&name))
+}
+
+/// Apply drops this commit if a reset or a deletion follows the position `since`.
+fn commit((group, topic, queue): &Key, offset: i64, since: Position) -> Command {
+    let (group, topic, queue) = (group.clone(), topic.clone(), *queue);
+    Command::CommitPulled {
+        group,
+        queue: QueueId { topic, queue },
+        offset,
+        since,
+    }
+}
+
+/// A trim may wait for these commits, so a full disk accepts them.
+async fn propose(node: &Proposing<Retention>, commits: Vec<Command>) -> Result<(), Refusal> {
+    let write = |command: Command| Write {
+        kind: WriteKind::Reclaim,
+        ..command.into()
+    };
+    let writes = commits.into_iter().map(write).collect();
+    delivery::deliver(node, writes).await.map(drop)
+}
+
+/// Returns the filter that all connected members of a group have for a topic, unless it matches
+/// everything. Pops move past the other messages by themselves.
+pub(super) fn selective_filter(node: &Retention, group: &str, topic: &str) -> Option<Filter> {
+    let subscription = node.clients.registry().agreed_subscription(group, topic)?;
+    let filter = subscription.filter(node.live().property_filter).ok()?;
+    (filter != Filter::All && !node.store.is_popping(group, topic)).then_some(filter)
+}
+
+/// Commits past the messages before position `end` that the protected groups do not want.
+pub(super) async fn skip_unmatched(
+    node: &Proposing<Retention>,
+    end: Position,
+) -> Result<(), Refusal> {
+    let since = node.store.applied_term_and_end().1;
+    let mut skips = Vec::new();
+    for group in node
+        .blocking(|store| Vec::from_iter(protected(store)))
+        .await?
+    {
+        for topic in group.kept_topics() {
+            skips.extend(unmatched(node, &group.name, topic, end).await?);
+        }
+    }
+    let mut commits = Vec::new();
+    for (key, offsets) in skips {
+        // The consumer may have moved during the reads, in either direction.
+        let (group, topic, queue) = &key;
+        let (min, _) = node.store.queue_bounds(topic, *queue).unwrap_or((0, 0));
+        let start = node.store.kept_start(group, topic, *queue);
+        let is_within = |start: i64| {
+            let first = start.max(min);
+            first < offsets.end && node.store.messages_in(topic, *queue, first..offsets.start) == 0
+        };
+        if start.is_some_and(is_within) && !sabotage::on(Sabotage::UnmatchedMessagesHold) {
+            commits.push(commit(&key, offsets.end, since));
+            node.skipped.add(key, offsets);
+        }
+    }
+    propose(node, commits).await
+}
+
+/// Returns the first unread offsets of each queue, as far as they precede `end` and do not match.
+async fn unmatched(
+    node: &Retention,
+    group: &str,
+    topic: &str,
+    end: Position,
+) -> Result<Vec<(Key, Range<i64>)>, Refusal> {
+    let Some(filter) = selective_filter(node, group, topic) else {
+        return Ok(Vec::new());
+    };
+    let name = group;
+    let (group, topic, host) = (group.to_string(), topic.to_string(), node.address());
+    let found = node.blocking(move |store| -> Result<_, StoreError> {
+        let unread = store.unread_before(&group, &topic, end)?;
+        let reads = READS_MAX.div_ceil(unread.len().max(1));
+        let mut found = Vec::new();
+        for (queue, offsets) in unread {
+            let key = (group.clone(), topic.clone(), queue);
+            let wanted = first_wanted(store, &key, &filter, offsets.clone(), reads, host)?;
+            found.extend((wanted > offsets.start).then_some((key, offsets.start..wanted)));
+        }
+        Ok(found)
+    });
+    let mut found: Vec<_> = found.await?.map_err(unreadable)?;
+    // A node that has just started lacks some members, and their filters may differ.
+    if !found.is_empty()
+        && all_members(&node.clients, Caller::NODE, name).await
+            != node.clients.registry().members(name)
+    {
+        found.clear();
+    }
+    Ok(found)
+}
+
+/// Returns the first of the `offsets` that matches or was not tested, or else their end. May block.
+fn first_wanted(
+    store: &Store,
+    (_, topic, queue): &Key,
+    filter: &Filter,
+    offsets: Range<i64>,
+    reads: usize,
+    host: SocketAddrV4,
+) -> Result<i64, StoreError> {
+    let mut from = offsets.start;
+    for _ in 0..reads {
+        match store.read(topic, *queue, from, FIRST_MATCH, filter, host)? {
+            ReadOutcome::NoneMatched { next, .. } if next < offsets.end => from = next,
+            ReadOutcome::Found { records, .. } if !sabotage::on(Sabotage::MatchesSkipped) => {
+                return Ok(Record::stored(&records).queue_offset().min(offsets.end));
+            }
+            ReadOutcome::NoneMatched { .. } | ReadOutcome::Found { .. } => return Ok(offsets.end),
+            _ => break,
+        }
+    }
+    Ok(from)
+}

@@ -1,0 +1,135 @@
+"""Real consumers that change their filter, finish slowly, or want only a rare tag."""
+
+import time
+from collections import Counter
+
+import pytest
+
+from clients.reports import Script, java
+from harness import admin, builds
+from harness.groups import NO_DISK_LIMITS, no_mode, slow_elections
+from harness.network import free_ports, start_relay
+from harness.processes import quorumlog, run
+from harness.waiting import patiently, wait_for
+
+pytestmark = pytest.mark.usefixtures("rocketmq_jars")
+
+TOPIC = "orders"
+GROUP = "filters"
+QUEUES = 4
+MIB = 1 << 20
+
+
+def bodies(consumer):
+    return Counter(row["body"] for row in consumer.read())
+
+
+def send(address, tag, texts):
+    """Spreads messages over the queues, and returns their bodies."""
+    texts = list(texts)
+    for number, text in enumerate(texts):
+        admin.send(address, TOPIC, text.encode(), queue=number % QUEUES, TAGS=tag)
+    return set(texts)
+
+
+def wait_for_all(consumer, wanted):
+    wait_for(lambda: sorted(wanted - set(bodies(consumer)))[:5], [])
+
+
+def read_at_followers(group):
+    """Makes the consumers pull from a follower, from their second pull on."""
+    follower = group.roles()[1].report()["broker_id"]
+    keys = f"brokerId={follower} whichBrokerWhenConsumeSlowly={follower}"
+    patiently(lambda: quorumlog(f"group update {GROUP} {keys}", "-n", group.addresses("names")))
+
+
+@pytest.mark.parametrize("kind", ["sql", "tags"])
+@pytest.mark.parametrize("place", ["leader", "follower"])
+def test_a_wider_filter_gets_all_new_matches(kind, place, groups, out):
+    keys = dict(enablePropertyFilter=True, slaveReadEnable=True, **slow_elections())
+    group = groups.start(**keys, **NO_DISK_LIMITS)
+    group.create_topic(TOPIC)
+    leader = group.leader()
+    admin.create_group(leader.address, GROUP)
+    if place == "follower":
+        read_at_followers(group)
+    consumer = java(out, "JavaFilters", group.addresses("names"), TOPIC, kind)
+    for warm_up in range(2):
+        wait_for_all(consumer, send(leader.address, "old", (f"{warm_up}-{n}" for n in range(4))))
+    served = sum(node.report()["messages_out"] for node in group.others(leader))
+    assert (served > 0) == (place == "follower")
+    wait_for_all(consumer, send(leader.address, "old", ["widen"]))
+    time.sleep(2)
+    wait_for_all(consumer, send(leader.address, "new", (f"new-{n}" for n in range(24))))
+
+
+@pytest.mark.parametrize("client", ["java", "go"])
+def test_resets_repeat_nothing_behind_a_slow_message(client, groups, out):
+    """The slow messages take 30 s, and the connection is reset every 12 s."""
+    port = free_ports().broker
+    address = f"127.0.0.1:{port}"
+    group = groups.prepare(1, mode=no_mode, brokerGroupAddress=address, **NO_DISK_LIMITS)
+    [node] = group.start().roles()
+    start_relay(address, [node.address], out)
+    group.create_topic(TOPIC)
+    names = group.addresses("names")
+    if client == "go":
+        builds.prepare("go")
+        consumer = Script("go", [builds.BUILD / "go/slow", names, TOPIC], out)
+    else:
+        consumer = java(out, "JavaFilters", names, TOPIC, "tags")
+    wait_for_all(consumer, send(node.address, "old", (f"first-{n}" for n in range(QUEUES))))
+    # Only a group with stored offsets is forced, and Go cannot report in its first 20 s.
+    time.sleep(22)
+    send(node.address, "old", ["slow"] * QUEUES)
+    fields = [admin.send_fields(TOPIC, queue=n % QUEUES, TAGS="old") for n in range(11_980)]
+    sends = [admin.request(admin.SEND, b"%d" % n, **each) for n, each in enumerate(fields)]
+    for first in range(0, len(sends), 500):
+        admin.pipeline(node.address, sends[first : first + 500])
+    wait_for_all(consumer, {str(n) for n in range(len(sends))})
+    for _ in range(4):
+        run("ss", "--kill", "--tcp", f"dport = :{port}")
+        time.sleep(12)
+    repeated = sum(count - 1 for body, count in bodies(consumer).items() if body != "slow")
+    print(f"{repeated} messages were repeated, and {bodies(consumer)['slow']} slow jobs finished")
+    assert repeated < 1000 and bodies(consumer)["slow"] == QUEUES
+    wait_for(lambda: admin.consumer_offset(node.address, GROUP, TOPIC), len(sends) // QUEUES + 2)
+
+
+def test_a_protected_lite_pull_consumer_with_a_rare_tag_stops_no_send(groups, out):
+    """The log keeps 8 MiB, and sends are refused at about 40 MiB."""
+    sizes = dict(mappedFileSizeCommitLog=MIB, diskReserveBytes=8 * MIB, fileReservedBytes=8 * MIB)
+    group = groups.prepare(slaveReadEnable=True, **sizes)
+    for node in group.nodes:
+        run("mount", "--mkdir", "-t", "tmpfs", "-o", "size=48m", "none", node.store)
+    group.start().wait_for("healthy")
+    group.create_topic(TOPIC)
+    names = group.addresses("names")
+    quorumlog(f"group create {GROUP} keep.unread={TOPIC}", "-n", names)
+    read_at_followers(group)
+    consumer = java(out, "JavaFilters", names, TOPIC, "lite")
+    rare = set()
+    longest = 0
+
+    def store(body, tag, queue):
+        nonlocal longest
+        begun = time.monotonic()
+        patiently(lambda: admin.send(group.running()[0].address, TOPIC, body, queue=queue, TAGS=tag))
+        longest = max(longest, time.monotonic() - begun)
+
+    for turnover in range(12):
+        if turnover in (1, 7):
+            rare.add(f"rare-{turnover}")
+            store(f"rare-{turnover}".encode(), "rare", 0)
+        if turnover in (4, 8):
+            with group.leader().killed():
+                group.leader()
+        for number in range(64):
+            store(bytes(MIB // 8), "common", number % QUEUES)
+            time.sleep(0.06)
+    store(b"last", "rare", 1)
+    wait_for_all(consumer, rare | {"last"})
+    print(f"the longest send took {longest:.1f} s")
+    assert longest < 10
+    assert group.leader().report()["first_position"] > 80 * MIB
+    assert not any("deleted unread" in node.output() for node in group.nodes)

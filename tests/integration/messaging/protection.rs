@@ -1,0 +1,133 @@
+//! The offsets and the lag of protected groups.
+
+use quorumlog_protocol::codes::request;
+
+use super::retention::{KEYS, displace, protect};
+use crate::common::prelude::*;
+
+const MESSAGES: usize = 5;
+const BEYOND: i64 = 1_000;
+
+async fn send(to: &Connection, key: &str, tag: &str, bytes: usize) -> i64 {
+    put(to, &Message::new("t", 0, key, vec![7; bytes]).with_tag(tag)).await
+}
+
+/// Sends several times as much as the log may keep.
+async fn send_common(to: &Connection, round: &str) {
+    for number in 0..12 {
+        send(to, &format!("{round}-{number}"), "common", 300_000).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+}
+
+async fn warnings(to: &Connection) -> Vec<String> {
+    let report = group_report_of(to).await;
+    let all = report.reports().flat_map(|node| node.warnings.clone());
+    all.collect()
+}
+
+#[apply(simulated)]
+async fn an_offset_beyond_the_end_makes_a_protected_group_skip_nothing() {
+    let cluster = Setup::default().start("t", 1).await;
+    let to = cluster.connect_follower().await;
+    for group in ["pull", "pop"] {
+        subscribe(&to, "c", group, "t").await;
+        to.commit_offset(group, "t", 0, 2).await.unwrap();
+        assert_eq!(protect(&to, group, "t", false).await.code, 0);
+    }
+    // The queue grows beyond those offsets.
+    for key in 0..MESSAGES {
+        send(&to, &key.to_string(), "", 1).await;
+    }
+    assert_eq!(to.consumer_offset("pull", "t", 0).await.unwrap(), Some(0));
+
+    for group in ["pull", "pop"] {
+        to.commit_offset(group, "t", 0, 1).await.unwrap();
+        let _refused = to.commit_offset(group, "t", 0, BEYOND).await;
+    }
+    let moved = to.pull(&Pull::new("pull", "t", 0, BEYOND)).await.unwrap();
+    assert_eq!(moved.next, 1);
+    let pop = Frame::pop("pop", "t", 32, Duration::from_secs(60));
+    let popped = to.request(pop).await.unwrap().popped("pop");
+    assert_eq!(popped.unwrap_or_default().len(), MESSAGES - 1);
+}
+
+/// Sends a heartbeat to every node, as the Java client does. The result keeps the registration.
+async fn join(cluster: &Cluster, client: &str, tags: &str) -> Vec<Connection> {
+    let mut connections = Vec::new();
+    for at in 0..3 {
+        let to = cluster.connect(at).await;
+        let member = [Consumer::new("kept", "t", tags, 1)];
+        to.heartbeat(client, &[], &member).await.unwrap();
+        connections.push(to);
+    }
+    connections
+}
+
+#[apply(simulated)]
+async fn a_group_with_a_rare_tag_holds_the_log_only_for_its_matches() {
+    let setup = Setup::default().with_all(&KEYS);
+    let cluster = setup.with("slaveReadEnable", "true").start("t", 1).await;
+    let to = cluster.connect_follower().await;
+    assert_eq!(protect(&to, "kept", "t", false).await.code, 0);
+    let _member = join(&cluster, "c", "rare").await;
+    let first = async || min_offset(&to, "t", 0).await.unwrap();
+
+    send_common(&to, "before").await;
+    let rare = send(&to, "rare", "rare", 1).await;
+    send_common(&to, "after").await;
+    assert!((1..=rare).contains(&first().await), "{}", first().await);
+    sleep(Duration::from_secs(3)).await;
+    assert!(
+        warnings(&to)
+            .await
+            .concat()
+            .contains("unread messages of kept")
+    );
+
+    // The client repeats its commit of the last match.
+    for round in ["a", "b", "c"] {
+        to.commit_offset("kept", "t", 0, rare + 1).await.unwrap();
+        let end = to.max_offset("t", 0).await.unwrap();
+        send_common(&to, round).await;
+        assert!(first().await > end);
+    }
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(warnings(&to).await, [""; 0]);
+}
+
+#[apply(simulated)]
+async fn a_group_holds_the_log_while_its_filter_is_unknown_or_disputed() {
+    let cluster = Setup::default().with_all(&KEYS).start("t", 1).await;
+    let to = cluster.connect_follower().await;
+    assert_eq!(protect(&to, "kept", "t", false).await.code, 0);
+    let assert_held = async |round| {
+        send_common(&to, round).await;
+        assert_eq!(min_offset(&to, "t", 0).await.unwrap(), 0, "{round}");
+    };
+    assert_held("without members").await;
+    let other = join(&cluster, "other", "common").await;
+    let _member = join(&cluster, "c", "rare").await;
+    assert_held("in conflict").await;
+
+    // Only a follower knows the other member.
+    let member = [Consumer::new("kept", "t", "common", 1)];
+    to.heartbeat("other", &[], &member).await.unwrap();
+    drop(other);
+    assert_held("with a member that the leader lacks").await;
+    unregister(&to, "other", "kept").await.unwrap();
+    let _member = join(&cluster, "c", "rare").await;
+    displace(&to).await;
+}
+
+#[apply(simulated)]
+async fn the_lag_of_a_protected_group_includes_a_retry_topic_that_it_never_pulls() {
+    let cluster = Setup::single().start("t", 1).await;
+    let to = cluster.connect(0).await;
+    assert_eq!(protect(&to, "kept", "t", false).await.code, 0);
+    create_topic(&to, "%RETRY%kept").await;
+    put(&to, &Message::new("%RETRY%kept", 0, "k", "body")).await;
+    let progress = Frame::request(request::GET_CONSUME_STATS).with("consumerGroup", "kept");
+    let progress = call_ok(&to, progress).await.body;
+    assert!(String::from_utf8_lossy(&progress).contains("%RETRY%kept"));
+}
