@@ -161,3 +161,24 @@ async fn the_highest_id_wins_soon_if_only_its_links_remain() {
         sleep(Duration::from_secs(6)).await;
     }
 }
+
+#[tokio::test(start_paused = true, crate = "seeded_tokio")]
+async fn the_round_trip_rises_while_the_connections_stay() {
+    let cluster = Cluster::new(3);
+    let cuts = cluster.cuts.clone();
+    let set_delay = |ms| {
+        let uplink = Uplink {
+            delay: Duration::from_millis(ms),
+            bytes_per_ms: None,
+        };
+        (1..=3).for_each(|node| cuts.set_uplink(node, uplink));
+    };
+    set_delay(1);
+    let cluster = cluster.start_all().await;
+    cluster.acknowledge(b"near").await;
+    set_delay(10);
+    sleep(Duration::from_secs(15)).await;
+    let leader = cluster.group(cluster.leader().await);
+    let measured = leader.connectivity().majority_round_trip();
+    assert!(measured >= Duration::from_millis(20), "{measured:?}");
+}

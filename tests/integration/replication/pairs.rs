@@ -116,6 +116,16 @@ async fn a_slave_promoted_to_async_master_acknowledges_alone() {
 }
 
 #[apply(simulated)]
+async fn a_master_is_degraded_until_its_slaves_have_joined() {
+    let pair = Pair::start(0, "totalReplicas=3").await;
+    let master = pair.connect(0).await;
+    create_topic(&master, TOPIC).await;
+    let health = group_report_of(&master).await.health.to_string();
+    assert!(health.starts_with("degraded"), "{health}");
+    assert!(health.contains("1 of 3 in sync"), "{health}");
+}
+
+#[apply(simulated)]
 async fn send_results_match_the_rocketmq_documentation() {
     for row in ROWS {
         check_results(row).await;

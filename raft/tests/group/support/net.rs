@@ -64,7 +64,7 @@ impl Cuts {
         self.undialed.lock().unwrap().insert((from, to));
     }
 
-    /// Sets the properties of the future connections from and to `node`.
+    /// Sets the properties of the connections from and to `node`, except those that began without any.
     pub fn set_uplink(&self, node: NodeId, uplink: Uplink) {
         self.uplinks.lock().unwrap().insert(node, uplink);
     }
@@ -158,10 +158,12 @@ impl Net for TestNet {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             let mut stream = self.inner.connect(address).await?;
-            if let Some(uplink) = self.cuts.uplink(self.me).or(self.cuts.uplink(to)) {
+            let (cuts, me) = (self.cuts.clone(), self.me);
+            let uplink = move || cuts.uplink(me).or(cuts.uplink(to));
+            if uplink().is_some() {
                 let (near, far) = duplex(256 << 10);
                 let (ours, theirs) = (split(far), split(stream));
-                tokio::spawn(copy_delayed(ours.0, theirs.1, uplink));
+                tokio::spawn(copy_delayed(ours.0, theirs.1, uplink.clone()));
                 tokio::spawn(copy_delayed(theirs.0, ours.1, uplink));
                 stream = Box::new(near);
             }
@@ -183,12 +185,13 @@ impl Net for TestNet {
 async fn copy_delayed(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    uplink: Uplink,
+    uplink: impl Fn() -> Option<Uplink>,
 ) {
     let (sender, mut in_flight) = tokio::sync::mpsc::unbounded_channel();
     let read = async move {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
+            let uplink = uplink().expect("no uplink is removed");
             if let Some(rate) = uplink.bytes_per_ms {
                 sleep(Duration::from_millis(count as u64 / rate)).await;
             }
