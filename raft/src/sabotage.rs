@@ -370,6 +370,8 @@ registry! {
     OutdatedFilterSkips = "outdated-filter-skips";
     /// A consumer with unfinished messages is forced to rebalance.
     BusyConsumerForced = "busy-consumer-forced";
+    /// A consumer is forced to rebalance before it has committed its finished messages.
+    UncommittedForced = "uncommitted-forced";
     /// A protected group keeps an offset beyond the end of its queue.
     OffsetBeyondEndKept = "offset-beyond-end-kept";
     /// A protected group holds the log for messages that its filter excludes.

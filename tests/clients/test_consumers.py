@@ -38,7 +38,7 @@ def wait_for_all(consumer, wanted):
 
 def read_at_followers(group):
     """Makes the consumers pull from a follower, from their second pull on."""
-    follower = group.roles()[1].report()["broker_id"]
+    follower = group.roles()[1].own_report()["broker_id"]
     keys = f"brokerId={follower} whichBrokerWhenConsumeSlowly={follower}"
     patiently(lambda: quorumlog(f"group update {GROUP} {keys}", "-n", group.addresses("names")))
 
@@ -56,7 +56,7 @@ def test_a_wider_filter_gets_all_new_matches(kind, place, groups, out):
     consumer = java(out, "JavaFilters", group.addresses("names"), TOPIC, kind)
     for warm_up in range(2):
         wait_for_all(consumer, send(leader.address, "old", (f"{warm_up}-{n}" for n in range(4))))
-    served = sum(node.report()["messages_out"] for node in group.others(leader))
+    served = sum(node.own_report()["messages_out"] for node in group.others(leader))
     assert (served > 0) == (place == "follower")
     wait_for_all(consumer, send(leader.address, "old", ["widen"]))
     time.sleep(2)
@@ -83,7 +83,7 @@ def test_resets_repeat_nothing_behind_a_slow_message(client, groups, out):
     time.sleep(22)
     send(node.address, "old", ["slow"] * QUEUES)
     fields = [admin.send_fields(TOPIC, queue=n % QUEUES, TAGS="old") for n in range(11_980)]
-    sends = [admin.request(admin.SEND, b"%d" % n, **each) for n, each in enumerate(fields)]
+    sends = [(admin.SEND, each, b"%d" % n) for n, each in enumerate(fields)]
     for first in range(0, len(sends), 500):
         admin.pipeline(node.address, sends[first : first + 500])
     wait_for_all(consumer, {str(n) for n in range(len(sends))})
@@ -131,5 +131,5 @@ def test_a_protected_lite_pull_consumer_with_a_rare_tag_stops_no_send(groups, ou
     wait_for_all(consumer, rare | {"last"})
     print(f"the longest send took {longest:.1f} s")
     assert longest < 10
-    assert group.leader().report()["first_position"] > 80 * MIB
+    assert group.leader().own_report()["first_position"] > 80 * MIB
     assert not any("deleted unread" in node.output() for node in group.nodes)

@@ -131,6 +131,10 @@ class Node(Server):
         self.require_running()
         return admin.report(self.address)
 
+    def own_report(self):
+        """Returns the status of this node alone."""
+        return admin.query(self.address, admin.GET_RUNTIME_INFO, report="node")
+
     def info(self, **fields):
         """Returns the runtime information, which is empty while the node does not respond."""
         self.require_running()

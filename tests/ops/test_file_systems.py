@@ -34,7 +34,7 @@ def node(request, groups, out):
     image.unlink()
     group.start().wait_for("healthy")
     group.create_topic("bulk", queues=1)
-    while node.report()["end_position"] < LOG_BYTES:
+    while node.own_report()["end_position"] < LOG_BYTES:
         load(node, 1, 64 * MIB)
     return node
 
@@ -49,13 +49,13 @@ def test_deletion_keeps_up_with_the_producers(node):
     fill(node)
     errors = load(node, 180, BYTES_PER_SECOND)
     assert not errors, f"{len(errors)} refusals: {errors[-1]}"
-    assert node.report()["first_position"] > LOG_BYTES
+    assert node.own_report()["first_position"] > LOG_BYTES
 
 
 def test_deletion_stops_while_links_keep_the_space(node):
     run("cp", "-al", node.store / "log", node.store.parent / "links")
     fill(node)
     load(node, 60, BYTES_PER_SECOND)
-    report = node.report()
+    report = node.own_report()
     assert 0 < report["first_position"] < LOG_BYTES / 4
     assert report["deletion_effect"] == "frees_nothing"

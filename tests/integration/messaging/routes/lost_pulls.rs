@@ -29,6 +29,8 @@ struct Member {
     is_go: bool,
     /// The number of messages that the listener has not finished.
     unfinished: Cell<usize>,
+    /// The offset that the client would commit.
+    offset: Cell<i64>,
     holds_queue: Cell<bool>,
     false_lists: Cell<usize>,
     /// The offset at which the member has last taken its queue again.
@@ -44,6 +46,7 @@ impl Member {
             is_tool: false,
             is_go: false,
             unfinished: Cell::new(0),
+            offset: Cell::new(1),
             holds_queue: Cell::new(true),
             false_lists: Cell::new(0),
             resumed_at: Cell::new(None),
@@ -105,7 +108,8 @@ impl Member {
 
     async fn report(&self, connection: &Connection, asked: Frame) {
         let queue = json!({"brokerName": BROKER, "queueId": self.queue, "topic": TOPIC});
-        let row = json!({"cachedMsgCount": self.unfinished.get()});
+        let row =
+            json!({"cachedMsgCount": self.unfinished.get(), "commitOffset": self.offset.get()});
         let rows = self.holds_queue.get().then(|| format!("{queue}:{row}"));
         let properties = json!({
             "PROP_CONSUME_TYPE": "CONSUME_PASSIVELY",
@@ -220,7 +224,7 @@ async fn a_connection_that_dies_with_a_false_list_leaves_no_false_list_behind() 
 
 /// The listener may hang, or the client may throttle its pulls.
 #[apply(simulated)]
-async fn a_consumer_is_woken_only_after_it_has_finished_its_messages() {
+async fn a_consumer_is_woken_only_after_it_has_finished_and_committed_its_messages() {
     let cluster = start(1, Setup::default()).await;
     let member = Member::new(0);
     member.unfinished.set(1);
@@ -229,8 +233,13 @@ async fn a_consumer_is_woken_only_after_it_has_finished_its_messages() {
     let connection = member.reconnect(&cluster, cluster.leader().await).await;
     member.serve(&connection, WOKEN_WITHIN).await;
     member.unfinished.set(0);
+    member.offset.set(3_000);
     member.serve(&connection, WOKEN_WITHIN).await;
-    assert_eq!(member.resumed_at.get(), Some(1));
+    assert_eq!(member.false_lists.get(), 0, "false member lists");
+    let commit = connection.commit_offset("g", TOPIC, 0, 3_000);
+    commit.await.unwrap();
+    member.serve(&connection, WOKEN_WITHIN).await;
+    assert_eq!(member.resumed_at.get(), Some(3_000));
 }
 
 #[apply(simulated)]

@@ -9,7 +9,7 @@
 //!    thus taken its queues over an earlier connection.
 //! 2. The node asks the client for its settings and its queues (`GET_CONSUMER_RUNNING_INFO`). It
 //!    stops if all queues are pulled again, or if a rebalance is not known to be safe. It waits
-//!    while the client has messages that it has not finished.
+//!    while the client has messages that it has not finished, or not committed.
 //! 3. The node hides the group's members from that connection, and asks the client to rebalance.
 //!    The client commits its offsets and drops its queues.
 //! 4. The node shows the members again, and asks for another rebalance. The client takes its
@@ -17,12 +17,14 @@
 //!
 //! # Safety
 //!
-//! No other member sees the false list, so no queue changes its owner. A rebalance repeats everything
-//! after the oldest unfinished message, so only a client without one is forced. A client that does not learn an offset in step 4
-//! starts at its `consumeFromWhere`, and can skip messages. `rules` excludes the clients that do so
-//! after a timeout, and requires a stored offset in each queue. `offsets` never responds with an
-//! error that the other clients would take for a missing offset. If the topic or the group is
-//! deleted after step 2, the client gets the offset that it had before.
+//! No other member sees the false list, so no queue changes its owner. A rebalance can repeat
+//! everything after the stored offsets, hence the wait in step 2.
+//!
+//! A client that does not learn an offset in step 4 starts at its `consumeFromWhere`, and can skip
+//! messages. `rules` excludes the clients that do so after a timeout, and requires a stored offset
+//! in each queue. `offsets` never responds with an error that the other clients would take for a
+//! missing offset. If the topic or the group is deleted after step 2, the client gets the offset
+//! that it had before.
 
 mod rules;
 
@@ -37,6 +39,7 @@ use quorumlog_api::{
     ServerCommand,
 };
 use quorumlog_protocol::access::Grant;
+use quorumlog_protocol::body::MessageQueue;
 use quorumlog_protocol::names;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -273,13 +276,20 @@ impl Consumer {
     }
 
     /// Checks that some queue of the consumer has had no pull on this connection, and that a
-    /// rebalance would repeat nothing.
+    /// rebalance would repeat little.
     fn check_pulls(&self, info: &RunningInfo) -> Result<(), Obstacle> {
         let lacks_pull = self.with_watch(|watch| {
             let pulled = watch.pulled.as_ref();
             pulled.is_some_and(|pulled| keys_of(info).any(|key| !pulled.contains(&key)))
         });
-        rules::check_pulls(lacks_pull == Some(true), info)
+        rules::check_pulls(lacks_pull == Some(true), info, |queue| self.stored(queue))
+    }
+
+    fn stored(&self, queue: &MessageQueue) -> i64 {
+        let store = &self.node.store;
+        store
+            .consumer_offset(&self.group, &queue.topic, queue.queue_id)
+            .unwrap_or(0)
     }
 
     /// Checks that the consumer will get the offset of each queue that it can take.
@@ -337,12 +347,8 @@ impl Consumer {
 
     /// Records the offsets of the consumer's queues. A deletion can remove them before step 4.
     fn keep_offsets(&self, info: &RunningInfo) {
-        let store = &self.node.store;
-        let offsets = info.queues.iter().map(|queue| {
-            let stored = store.consumer_offset(&self.group, &queue.topic, queue.queue_id);
-            (key_of(&queue.topic, queue.queue_id), stored.unwrap_or(0))
-        });
-        let offsets = offsets.collect();
+        let row = |queue: &MessageQueue| (key_of(&queue.topic, queue.queue_id), self.stored(queue));
+        let offsets = info.queues.iter().map(row).collect();
         self.with_watch(|watch| watch.offsets = offsets);
     }
 }

@@ -14,6 +14,9 @@ const REPORT_BYTES_MAX: usize = 256 * 1024;
 /// The version that the Go client 2.1.2 reports. Version 2.1.0 takes a timeout of its offset query
 /// for a missing offset, and 2.1.1 reports itself as 2.1.0.
 const GO_VERSION_MIN: [u32; 3] = [2, 1, 1];
+/// The most finished messages that a rebalance may repeat. When the Go client drops its queues, it
+/// commits the offset of the first one and forgets the others.
+const UNCOMMITTED_MAX: i64 = 100;
 
 /// A client's response to `GET_CONSUMER_RUNNING_INFO`: RocketMQ's `ConsumerRunningInfo`.
 #[derive(Debug)]
@@ -26,6 +29,8 @@ pub(super) struct RunningInfo {
     is_busy: bool,
     /// The queues that the consumer holds.
     pub queues: Vec<MessageQueue>,
+    /// The client's own offset in each of these queues.
+    offsets: Vec<i64>,
 }
 
 /// RocketMQ's `ProcessQueueInfo`.
@@ -34,6 +39,8 @@ pub(super) struct RunningInfo {
 struct QueueInfo {
     /// The number of messages that the client has pulled and not finished.
     cached_msg_count: Option<i64>,
+    /// The offset that the client would commit.
+    commit_offset: Option<i64>,
 }
 
 impl RunningInfo {
@@ -52,6 +59,10 @@ impl RunningInfo {
                 .map_while(|part| part.parse().ok())
                 .collect(),
             is_busy: rows.iter().any(|(_, row)| row.cached_msg_count != Some(0)),
+            offsets: Vec::from_iter(
+                rows.iter()
+                    .map(|(_, row)| row.commit_offset.unwrap_or(i64::MAX)),
+            ),
             queues: rows.into_iter().map(|(queue, _)| queue).collect(),
         })
     }
@@ -69,6 +80,8 @@ pub(super) enum Obstacle {
     /// A rebalance would discard the running listeners, and repeat all later messages. The client
     /// may also have stopped its pulls on purpose, because it holds too many messages.
     Busy,
+    /// The client has not yet committed the messages that it has finished.
+    Uncommitted,
     /// An orderly consumer would unlock a queue after it has taken the queue again, or run two
     /// listeners on it. Other kinds of consumers were not examined.
     NotConcurrent,
@@ -86,7 +99,7 @@ impl Obstacle {
     pub fn is_temporary(self) -> bool {
         matches!(
             self,
-            Obstacle::NoReport | Obstacle::NotServing | Obstacle::Busy
+            Obstacle::NoReport | Obstacle::NotServing | Obstacle::Busy | Obstacle::Uncommitted
         )
     }
 }
@@ -125,11 +138,23 @@ pub(super) fn check_client(
     require(info.queues.iter().all(is_own), Obstacle::OtherBrokerGroup)
 }
 
-/// Checks that a consumer has lost a pull, and would receive no message again.
-pub(super) fn check_pulls(lacks_pull: bool, info: &RunningInfo) -> Result<(), Obstacle> {
+/// Checks that a consumer has lost a pull, and would receive few messages again. `stored` returns
+/// the group's offset in a queue.
+pub(super) fn check_pulls(
+    lacks_pull: bool,
+    info: &RunningInfo,
+    stored: impl Fn(&MessageQueue) -> i64,
+) -> Result<(), Obstacle> {
     require(lacks_pull, Obstacle::NoLostPull)?;
     let is_idle = !info.is_busy || sabotage::on(Sabotage::BusyConsumerForced);
-    require(is_idle, Obstacle::Busy)
+    require(is_idle, Obstacle::Busy)?;
+    let ahead = |(queue, own): (_, &i64)| own.saturating_sub(stored(queue)).max(0);
+    let uncommitted = info.queues.iter().zip(&info.offsets).map(ahead);
+    let is_committed = uncommitted.fold(0, i64::saturating_add) <= UNCOMMITTED_MAX;
+    require(
+        is_committed || sabotage::on(Sabotage::UncommittedForced),
+        Obstacle::Uncommitted,
+    )
 }
 
 /// Checks a consumer group with all of its topics.
@@ -190,16 +215,21 @@ mod tests {
     }
 
     #[test]
-    fn only_a_consumer_without_unfinished_messages_is_forced() {
-        for (lacks_pull, row, expected) in [
-            (true, r#""cachedMsgCount":0"#, Ok(())),
-            (true, r#""cachedMsgCount":1"#, Err(Busy)),
-            (true, "", Err(Busy)),
-            (false, r#""cachedMsgCount":1"#, Err(NoLostPull)),
+    fn only_a_consumer_that_has_finished_and_committed_its_messages_is_forced() {
+        for (lacks_pull, cached, offset, expected) in [
+            (true, "0", "500", Ok(())),
+            (true, "0", "600", Ok(())),
+            (true, "0", "-1", Ok(())),
+            (true, "0", "601", Err(Uncommitted)),
+            (true, "0", "null", Err(Uncommitted)),
+            (true, "1", "500", Err(Busy)),
+            (true, "null", "500", Err(Busy)),
+            (false, "1", "500", Err(NoLostPull)),
         ] {
-            let report = REPORT.replace(r#""cachedMsgCount":0"#, row);
+            let row = format!(r#""cachedMsgCount":{cached},"commitOffset":{offset}"#);
+            let report = REPORT.replace(r#""cachedMsgCount":0"#, &row);
             let info = RunningInfo::parse(report.as_bytes()).unwrap();
-            assert_eq!(check_pulls(lacks_pull, &info), expected, "{row}");
+            assert_eq!(check_pulls(lacks_pull, &info, |_| 500), expected, "{row}");
         }
     }
 
