@@ -172,6 +172,11 @@ pub trait Files: Send + Sync + 'static {
     fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn LogFile>> {
         self.open(path, false)
     }
+    /// Returns whether the file at `path` keeps its blocks when they are written again, so that such
+    /// a write changes no metadata. Returns false if that is unknown.
+    fn overwrites_in_place(&self, _path: &Path) -> bool {
+        false
+    }
     /// Opens an existing file for writes that bypass the page cache and are aligned to
     /// [`DIRECT_BLOCK`]. An fsync of any handle of the file covers them. Returns `None` if the file
     /// system is not suitable.

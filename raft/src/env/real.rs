@@ -27,7 +27,7 @@ const MAX_BUFFERS: usize = 1024;
 
 /// The `statfs` types of ext4 and XFS, which overwrite blocks in place. On a copy-on-write file
 /// system, writing a block twice would use up the space that was preallocated for a segment.
-const DIRECT_FILE_SYSTEMS: [FsWord; 2] = [0xef53, 0x5846_5342];
+const IN_PLACE_FILE_SYSTEMS: [FsWord; 2] = [0xef53, 0x5846_5342];
 
 /// The largest read that bypasses the page cache, in bytes. The log writer can wait behind it.
 const UNCACHED_READ_BYTES: usize = 256 << 10;
@@ -270,17 +270,22 @@ fn read_unaligned(file: &File, into: &mut [u8], offset: u64) -> io::Result<usize
     Ok(wanted.len())
 }
 
+/// Returns whether a file is on XFS, or on ext4 without `data=journal`.
+fn overwrites_in_place(path: &Path) -> io::Result<bool> {
+    // With `data=journal`, ext4 reports that the file has no direct I/O.
+    let alignment = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN);
+    let is_journaled = alignment.is_ok_and(|stat| {
+        stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && stat.stx_dio_offset_align == 0
+    });
+    Ok(!is_journaled && IN_PLACE_FILE_SYSTEMS.contains(&rustix::fs::statfs(path)?.f_type))
+}
+
 /// Opens a file with `O_DIRECT`, or returns `None` if its file system or device is not suitable.
 fn open_direct(path: &Path) -> io::Result<Option<File>> {
     #[repr(align(4096))]
     struct Block([u8; DIRECT_BLOCK]);
 
-    // ext4 with `data=journal` accepts the flag, and then uses the page cache.
-    let alignment = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN);
-    let is_emulated = alignment.is_ok_and(|stat| {
-        stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && stat.stx_dio_offset_align == 0
-    });
-    if is_emulated || !DIRECT_FILE_SYSTEMS.contains(&rustix::fs::statfs(path)?.f_type) {
+    if !overwrites_in_place(path)? {
         return Ok(None);
     }
     let probed = OpenOptions::new()
@@ -321,6 +326,10 @@ impl Files for RealFiles {
 
     fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn LogFile>> {
         gradual::open(OpenOptions::new().read(true), path).map(RealFile::shared)
+    }
+
+    fn overwrites_in_place(&self, path: &Path) -> bool {
+        overwrites_in_place(path).unwrap_or(false)
     }
 
     fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn LogFile>>> {

@@ -22,6 +22,7 @@ mod shared;
 mod snapshot;
 mod tail_copy;
 mod writer;
+mod zeroing;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -57,6 +58,7 @@ pub(crate) use self::repair::patch::{Checked, Extent, Patch, Proven};
 pub(crate) use self::repair::raw_directory::{Directory, Locked, Wanted};
 pub(crate) use self::repair::replacement::Replacement;
 pub(crate) use self::shared::state::NewEntry;
+pub use self::zeroing::Zeroing;
 
 use self::format::codec::{self, Record};
 use self::format::names::{FOUNDER, RESYNC_MARKER};

@@ -4,12 +4,15 @@
 //! These two values bound the performance of a broker that calls fsync before it acknowledges.
 
 use std::fs::{File, OpenOptions};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use quorumlog_raft::env::Env;
+use quorumlog_raft::log::Zeroing;
 use serde::Serialize;
 
 use super::args::DiskArgs;
@@ -42,8 +45,8 @@ pub(super) fn run(args: &DiskArgs) -> CliResult {
     let fail = |error: std::io::Error| {
         CliError::new(format!("cannot write {}: {error}", file.path.display()))
     };
-    let appended = synced_writes(&file.file, APPEND_BYTES, limit).map_err(fail)?;
-    let blocks = synced_writes(&file.file, BLOCK_BYTES, limit).map_err(fail)?;
+    let appended = appends_like_the_log(&file, limit).map_err(fail)?;
+    let blocks = synced_writes(&file.file, BLOCK_BYTES, limit, |_| Ok(())).map_err(fail)?;
     let report = DiskReport {
         dir: args.dir.display().to_string(),
         profiles: super::target::profiles(&[]),
@@ -77,10 +80,25 @@ fn text(report: &DiskReport) -> String {
 
 /// Appends to `file` with fdatasync for the duration `limit`, and returns the p99 latency. Blocks.
 pub fn sync_p99(file: &File, limit: Duration) -> std::io::Result<Duration> {
-    let appended = synced_writes(file, APPEND_BYTES, limit)?;
+    let appended = synced_writes(file, APPEND_BYTES, limit, |_| Ok(()))?;
     Ok(Duration::from_micros(
         appended.micros.value_at_quantile(0.99),
     ))
+}
+
+/// Measures small appends, with zeros ahead of them where the log writer would write zeros.
+fn appends_like_the_log(scratch: &Scratch, limit: Duration) -> std::io::Result<Measured> {
+    let files = Env::real().files;
+    let (file, is_zeroed) = (
+        files.open(&scratch.path, false)?,
+        files.overwrites_in_place(&scratch.path),
+    );
+    let mut zeroing = Zeroing::new(FILE_BYTES, 0);
+    synced_writes(&scratch.file, APPEND_BYTES, limit, |batch| {
+        zeroing.record(batch);
+        let range = zeroing.next_range().filter(|_| is_zeroed);
+        range.map_or(Ok(()), |range| Zeroing::write(&*file, range))
+    })
 }
 
 struct Measured {
@@ -88,7 +106,13 @@ struct Measured {
     seconds: f64,
 }
 
-fn synced_writes(file: &File, bytes: usize, limit: Duration) -> std::io::Result<Measured> {
+/// Calls `after_sync` with the file offsets of each write.
+fn synced_writes(
+    file: &File,
+    bytes: usize,
+    limit: Duration,
+    mut after_sync: impl FnMut(Range<u64>) -> std::io::Result<()>,
+) -> std::io::Result<Measured> {
     let block = vec![0x5a; bytes];
     let mut micros =
         Histogram::new_with_bounds(1, 120_000_000, 3).map_err(std::io::Error::other)?;
@@ -99,6 +123,7 @@ fn synced_writes(file: &File, bytes: usize, limit: Duration) -> std::io::Result<
         file.write_all_at(&block, offset)?;
         file.sync_data()?;
         micros.saturating_record((started.elapsed().as_micros() as u64).max(1));
+        after_sync(offset..offset + bytes as u64)?;
         offset = (offset + bytes as u64) % FILE_BYTES;
     }
     Ok(Measured {

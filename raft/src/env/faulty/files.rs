@@ -71,6 +71,10 @@ impl Files for FaultyFiles {
         self.open_as(path, create, Access::Buffered)
     }
 
+    fn overwrites_in_place(&self, _: &Path) -> bool {
+        !self.disk().lacks_direct_io
+    }
+
     fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn LogFile>>> {
         let is_supported = !self.disk().lacks_direct_io;
         is_supported

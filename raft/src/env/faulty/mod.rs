@@ -292,7 +292,7 @@ impl FaultyFiles {
         self.disk().keeps_cache = true;
     }
 
-    /// Sets whether the file system supports direct I/O, which it does by default.
+    /// Sets whether the file system overwrites in place and supports direct I/O, as it does by default.
     pub fn set_direct_io(&self, is_supported: bool) {
         self.disk().lacks_direct_io = !is_supported;
     }

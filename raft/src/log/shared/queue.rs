@@ -155,11 +155,6 @@ impl Queue {
         Ok(())
     }
 
-    /// Returns whether no job is queued.
-    pub fn is_empty(&self) -> bool {
-        self.waiting.lock().jobs.is_empty()
-    }
-
     /// Dequeues jobs of up to `limit` bytes in total, but at least one job if the queue is not
     /// empty.
     pub fn take(&self, limit: u64) -> Vec<Job> {

@@ -21,6 +21,8 @@ use crate::types::EntryId;
 const SEGMENT: u64 = 400;
 /// A capacity of whole blocks, which permits direct I/O.
 const DIRECT_SEGMENT: u64 = 8192;
+/// The smallest capacity of whole blocks that gets zeros ahead of the log.
+const ZEROED_SEGMENT: u64 = 12_288;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -279,6 +281,7 @@ async fn survives(seed: u64, segment: u64, flush: FlushMode, rounds: Vec<(Vec<St
         files.cut_after(power);
         let options = Options {
             flush,
+            direct_io: seed.is_multiple_of(2),
             ..options(segment)
         };
         round(&files, &mut model, options, &steps).await;
@@ -344,13 +347,13 @@ async fn a_new_directory_needs_resync_wherever_its_first_start_is_interrupted() 
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 1200, failure_persistence: None, ..ProptestConfig::default()
+        cases: 1800, failure_persistence: None, ..ProptestConfig::default()
     })]
 
     #[test]
     fn data_reported_durable_survives_any_power_loss(
         seed in any::<u64>(),
-        segment in prop::sample::select(&[SEGMENT, DIRECT_SEGMENT]),
+        segment in prop::sample::select(&[SEGMENT, DIRECT_SEGMENT, ZEROED_SEGMENT]),
         flush in prop::sample::select(&[FlushMode::Sync, FlushMode::Marked]),
         rounds in prop::collection::vec((prop::collection::vec(step(), 1..25), 0..120u64), 1..5),
     ) {

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use super::direct::DirectAppender;
@@ -10,7 +11,9 @@ use crate::env::LogFile;
 use crate::log::format::header::{self, Mark};
 use crate::log::format::segment::Segment;
 use crate::log::shared::Shared;
+use crate::log::zeroing::Zeroing;
 use crate::sabotage::{self, Sabotage};
+use crate::timeline::Work;
 use crate::types::{EntryId, Position};
 
 /// The writer's state for the active segment.
@@ -19,6 +22,8 @@ pub(super) struct Active {
     pub file: Arc<dyn LogFile>,
     /// The state of direct I/O, or `None` if appends use the page cache.
     pub direct: Option<DirectAppender>,
+    /// `None` if zeros would save nothing on this file system, or with this flush mode.
+    zeroing: Option<Zeroing>,
     /// Length of the file when the segment became active. The writer never shortens it.
     pub len: u64,
     pub mark_sequence: u64,
@@ -47,10 +52,13 @@ impl Active {
         let is_direct = shared.options.direct_io && shared.options.flush.waits();
         let direct = is_direct.then(|| shared.files.open_direct(&segment.path));
         let direct = direct.transpose()?.flatten();
+        let is_zeroed =
+            shared.options.flush.waits() && shared.files.overwrites_in_place(&segment.path);
         Ok(Active {
             segment,
             file,
             direct: direct.map(|direct| DirectAppender::new(direct, len)),
+            zeroing: is_zeroed.then(|| Zeroing::new(len, shared.options.node)),
             len,
             mark_sequence,
             mark,
@@ -61,10 +69,32 @@ impl Active {
     /// Writes `buffers` at `position`, which is the end of the log. Does not fsync.
     pub fn append(&mut self, buffers: &[&[u8]], position: Position) -> io::Result<()> {
         let offset = self.segment.offset(position);
+        if let Some(zeroing) = &mut self.zeroing {
+            let bytes: u64 = buffers.iter().map(|bytes| bytes.len() as u64).sum();
+            zeroing.record(offset..offset + bytes);
+        }
         match &mut self.direct {
             Some(direct) => direct.append(self.file.as_ref(), buffers, offset),
             None => self.file.write_all_at(buffers, offset),
         }
+    }
+
+    /// Fills the next blocks with zeros if that is due. The fsync of the next batch covers them.
+    pub fn zero_ahead(&mut self, shared: &Shared) -> io::Result<()> {
+        let Some(range) = self.zeroing.as_mut().and_then(Zeroing::next_range) else {
+            return Ok(());
+        };
+        // Zeros need space in a sparse file, and in blocks that a copy shares. An fsync that fails
+        // for lack of it would stop the node.
+        let needed = shared.options.reserve + (range.end - range.start);
+        let free = shared.files.free_bytes(&shared.log_dir).unwrap_or(0);
+        if free < needed || shared.has_sparse_segments.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let _work = shared.timeline.begin(Work::Zeroing);
+        // Buffered zeros stay in the page cache, so an append need not read its last block.
+        let direct = self.direct.as_ref();
+        Zeroing::write(&**direct.map_or(&self.file, |direct| &direct.file), range)
     }
 
     /// Fails if the file no longer has the segment's name, or was truncated.

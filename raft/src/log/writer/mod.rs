@@ -132,18 +132,13 @@ impl Writer {
             }
         }
         self.guarded(Writer::flush)?;
-        if self.shared.queue.is_empty() {
-            self.guarded(Writer::zero_ahead)?;
-        }
+        self.guarded(Writer::zero_ahead)?;
         Ok(true)
     }
 
     fn zero_ahead(&mut self) -> io::Result<()> {
-        let direct = self
-            .active
-            .as_mut()
-            .and_then(|active| active.direct.as_mut());
-        direct.map_or(Ok(()), |direct| direct.zero_ahead(&self.shared.timeline))
+        let active = self.active.as_mut();
+        active.map_or(Ok(()), |active| active.zero_ahead(&self.shared))
     }
 
     /// Records that the written entries have reached `milestone`.
