@@ -57,9 +57,13 @@ impl SlowLeader {
         }
     }
 
-    /// Resigns after a requested transfer has failed with `error`, if slow links can explain that
+    /// Resigns after a transfer to `to` has failed with `error`, if slow links can explain that
     /// failure. Returns the next leader, which need not be the requested one.
-    pub async fn replace_transfer(&self, error: TransferError) -> Result<NodeId, TransferError> {
+    pub async fn replace_transfer(
+        &self,
+        to: NodeId,
+        error: TransferError,
+    ) -> Result<NodeId, TransferError> {
         use TransferError::{Behind, NotElected, Unavailable};
         let view = self.view();
         let congested = followers(&view).filter(|voter| self.connectivity.is_congested(*voter));
@@ -75,8 +79,9 @@ impl SlowLeader {
             return Err(error);
         }
         if !self.give_way(&view).await {
-            // The transfer may have completed late.
-            return other_leader(&self.view()).ok_or(error);
+            // The transfer may have completed late, or this node may have given way meanwhile.
+            let is_intended = |leader: &NodeId| *leader == to || self.observer.has_given_way();
+            return other_leader(&self.view()).filter(is_intended).ok_or(error);
         }
         let mut views = self.connectivity.view.clone();
         let elected = views.wait_for(|next| other_leader(next).is_some());

@@ -65,7 +65,7 @@ impl Group {
     pub async fn transfer_or_resign(&self, node: NodeId) -> Result<NodeId, TransferError> {
         match self.transfer_to(node).await {
             Ok(()) => Ok(node),
-            Err(error) => self.inner.slow_leader().replace_transfer(error).await,
+            Err(error) => self.inner.slow_leader().replace_transfer(node, error).await,
         }
     }
 

@@ -106,7 +106,7 @@ where
 {
     enum State<S: Stream> {
         Closed(Arc<Link>, S),
-        Open(AppendStream<S>),
+        Open(Box<AppendStream<S>>),
         Done,
     }
     // openraft keeps polling a stream that it has closed. If ids followed the order in which the
@@ -115,7 +115,7 @@ where
     futures_util::stream::unfold(State::Closed(link, input), move |state| async move {
         let mut stream = match state {
             State::Closed(link, input) => match AppendStream::connect(link, id, input).await {
-                Ok(stream) => stream,
+                Ok(stream) => Box::new(stream),
                 Err(error) => return Some((Err(error), State::Done)),
             },
             State::Open(stream) => stream,

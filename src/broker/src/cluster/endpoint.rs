@@ -206,6 +206,8 @@ pub(crate) struct Endpoint<N: 'static> {
     /// Whether the handler's time grows with the size of the state, so that it must run outside the
     /// runtime.
     pub is_expensive: bool,
+    /// Whether an action also runs on a leader that has only its longer write lease.
+    pub accepts_write_lease: bool,
     /// The functions that serve the request.
     pub handler: Handler<N>,
     /// The function that decides what the client receives for the refusal of a read.
@@ -228,6 +230,7 @@ impl<N> Endpoint<N> {
             audience,
             time_limit: REPLY_WITHIN,
             is_expensive: false,
+            accepts_write_lease: false,
             handler,
             refuse: &|_, _, refusal| Some(Err(refusal.for_read())),
             rejection: Cause::InvalidParameter,
@@ -322,6 +325,14 @@ impl<N> Endpoint<N> {
         }
     }
 
+    /// Marks an action that must work while a bad link delays the leader's heartbeats.
+    pub(crate) const fn with_write_lease(self) -> Endpoint<N> {
+        Endpoint {
+            accepts_write_lease: true,
+            ..self
+        }
+    }
+
     pub(crate) const fn refusing(self, refuse: Refuse<N>) -> Endpoint<N> {
         Endpoint { refuse, ..self }
     }
@@ -362,6 +373,7 @@ impl<F: Send + Sync> Endpoint<F> {
             audience: self.audience,
             time_limit: self.time_limit,
             is_expensive: self.is_expensive,
+            accepts_write_lease: self.accepts_write_lease,
             handler,
             refuse: lifted!(self.refuse, refusal),
             rejection: self.rejection,

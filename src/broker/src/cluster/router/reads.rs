@@ -262,7 +262,16 @@ impl<N: Send + Sync> PendingRead<N> {
             let mut gate = self.router.gate(self.endpoint.placement(), &self.request);
             // An action can respond from the state, without an entry.
             if self.endpoint.is_action() {
-                gate = gate.and(self.router.cluster.group.lease_read());
+                let group = &self.router.cluster.group;
+                gate = gate.and(group.lease_read());
+                let lacks_lease =
+                    |gate: &Result<(), _>| matches!(gate, Err(LogRefusal::NoLease { .. }));
+                if self.endpoint.accepts_write_lease
+                    && lacks_lease(&gate)
+                    && !lacks_lease(&group.gate(WriteKind::Reclaim))
+                {
+                    gate = Ok(());
+                }
             }
             let served = match gate {
                 Ok(()) => self.serve_here(true).await,

@@ -25,7 +25,7 @@ use crate::cluster::request::Request;
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(SET_VOTER => action set_voter, Admin(update_cluster)),
     admin!(FINALIZE_UPGRADE => action finalize_upgrade, Admin(update_cluster)),
-    admin!(CONTROLLER_ELECT_MASTER => action elect, Admin(update_cluster)),
+    admin!(CONTROLLER_ELECT_MASTER => action elect, Admin(update_cluster)).with_write_lease(),
     admin!(CONTROLLER_GET_BROKER_EPOCH_CACHE => read async epochs,
         Observer(get_cluster), ThisNode),
     admin!(CONTROLLER_CLEAN_BROKER_DATA => action remove_slaves, Admin(update_cluster)),
