@@ -372,6 +372,10 @@ registry! {
     BusyConsumerForced = "busy-consumer-forced";
     /// A consumer is forced to rebalance before it has committed its finished messages.
     UncommittedForced = "uncommitted-forced";
+    /// A new filter cancels a pop whose command is being committed.
+    CommittingPopCancelled = "committing-pop-cancelled";
+    /// The leader raises a commit past skipped messages after a new filter or a reset.
+    OutdatedSkipKept = "outdated-skip-kept";
     /// A protected group keeps an offset beyond the end of its queue.
     OffsetBeyondEndKept = "offset-beyond-end-kept";
     /// A protected group holds the log for messages that its filter excludes.

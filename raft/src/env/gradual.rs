@@ -54,8 +54,8 @@ pub(super) fn remove(files: &dyn Files, path: &Path, is_gradual: bool) -> io::Re
     // The length would overstate a sparse or compressed file. `st_blocks` counts 512 bytes.
     let allocated = path.symlink_metadata()?.blocks() * 512;
     let free_bytes = |dir: &Path| files.free_bytes(dir);
-    let dir = File::open(path.parent().unwrap_or(path))?;
-    if rustix::fs::fstatfs(&dir).is_ok_and(|found| found.f_type as u32 == BTRFS) {
+    let dir = path.parent().unwrap_or(path);
+    if rustix::fs::statfs(dir).is_ok_and(|found| found.f_type as u32 == BTRFS) {
         // The last reader would free the file after the commit.
         if is_gradual {
             let _ = File::open(path).and_then(|file| lock_exclusively(&file, READERS_WAIT));
@@ -63,7 +63,7 @@ pub(super) fn remove(files: &dyn Files, path: &Path, is_gradual: bool) -> io::Re
         let returned = gain(free_bytes, path, || {
             std::fs::remove_file(path)?;
             // Without the commit, the space returns later.
-            let _ = rustix::fs::syncfs(&dir);
+            let _ = File::open(dir).map(rustix::fs::syncfs);
             Ok(())
         })?;
         return Ok(Freed {

@@ -109,6 +109,17 @@ async fn a_group_holds_the_log_while_its_filter_is_unknown_or_disputed() {
     let other = join(&cluster, "other", "common").await;
     let _member = join(&cluster, "c", "rare").await;
     assert_held("in conflict").await;
+    let member = json!({"groupName": "kept", "consumeType": "CONSUME_ACTIVELY",
+        "messageModel": "CLUSTERING", "subscriptionDataSet": []});
+    let body = json!({"clientID": "other", "consumerDataSet": [member]}).to_string();
+    for to in &other {
+        call_ok(
+            to,
+            Frame::request(request::HEART_BEAT).with_body(body.clone()),
+        )
+        .await;
+    }
+    assert_held("with assigned queues").await;
 
     // Only a follower knows the other member.
     let member = [Consumer::new("kept", "t", "common", 1)];
@@ -130,4 +141,61 @@ async fn the_lag_of_a_protected_group_includes_a_retry_topic_that_it_never_pulls
     let progress = Frame::request(request::GET_CONSUME_STATS).with("consumerGroup", "kept");
     let progress = call_ok(&to, progress).await.body;
     assert!(String::from_utf8_lossy(&progress).contains("%RETRY%kept"));
+}
+
+#[apply(simulated)]
+async fn skipped_messages_are_kept_again_after_a_wider_filter_or_a_reset() {
+    for is_reset in [false, true] {
+        let cluster = Setup::default().with_all(&KEYS).start("t", 1).await;
+        let to = cluster.connect_leader().await;
+        for group in ["kept", "stopped"] {
+            let is_protected = async || protect(&to, group, "t", false).await.code == 0;
+            until("the group is protected", is_protected).await;
+        }
+        let _member = join(&cluster, "c", "rare").await;
+        send_common(&to, "common").await;
+        let commit = async || {
+            to.commit_offset("kept", "t", 0, 1).await.unwrap();
+            to.consumer_offset("kept", "t", 0).await.unwrap()
+        };
+        assert!(commit().await > Some(1));
+        if is_reset {
+            let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET);
+            let reset = reset.with("group", "kept").with("topic", "t");
+            call_ok(&to, reset.with("timestamp", 0).with("isForce", true)).await;
+            // The first pull learns of the reset, and the second one confirms it.
+            for _ in 0..2 {
+                to.pull(&Pull::new("kept", "t", 0, 0)).await.unwrap();
+            }
+        } else {
+            let member = [Consumer::new("kept", "t", "*", 2)];
+            to.heartbeat("c", &[], &member).await.unwrap();
+        }
+        assert_eq!(commit().await, Some(1), "a raised commit");
+    }
+}
+
+#[apply(simulated)]
+async fn a_warning_before_the_deletion_names_only_a_group_with_unread_matches() {
+    let keys = [
+        ("mappedFileSizeCommitLog", "1048576"),
+        ("fileReservedTime", "0"),
+    ];
+    let cluster = Setup::single().with_all(&keys).start("t", 1).await;
+    let to = cluster.connect(0).await;
+    // The tags Aa and BB have the same hash.
+    for (group, tag) in [("stuck", "BB"), ("current", "Aa")] {
+        assert_eq!(protect(&to, group, "t", false).await.code, 0);
+        let member = [Consumer::new(group, "t", tag, 1)];
+        to.heartbeat(group, &[], &member).await.unwrap();
+    }
+    for number in 0..12 {
+        send(&to, &number.to_string(), "BB", 300_000).await;
+    }
+    sleep(Duration::from_secs(3)).await;
+    let warnings = warnings(&to).await.concat();
+    assert!(
+        warnings.contains("stuck") && !warnings.contains("current"),
+        "{warnings}"
+    );
 }

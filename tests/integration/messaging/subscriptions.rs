@@ -31,6 +31,14 @@ async fn places(follower_reads: bool) -> Vec<(Cluster, usize)> {
     places
 }
 
+/// Returns the number of messages of one long poll. They stay invisible until the test ends.
+async fn pop(to: &Connection, tags: &str) -> usize {
+    let pop = Frame::pop("g", "t", 32, 100 * POLL).with("pollTime", POLL.as_millis());
+    let response = to.request(pop.with("expType", "TAG").with("exp", tags));
+    let popped = response.await.unwrap().popped("g");
+    popped.unwrap_or_default().len()
+}
+
 /// Widens the filter after a second, and then sends a message that only the new filter matches.
 async fn widen(to: &Connection) {
     sleep(SECOND).await;
@@ -68,13 +76,46 @@ async fn a_waiting_pop_takes_no_message_after_its_filter_has_changed() {
     for (cluster, at) in places(false).await {
         let to = cluster.connect(at).await.with_timeout(2 * POLL);
         subscribe_to(&to, "c", "old", 1).await;
-        let pop = |tags| {
-            let pop = Frame::pop("g", "t", 32, POLL).with("pollTime", POLL.as_millis());
-            to.request(pop.with("expType", "TAG").with("exp", tags))
-        };
-        tokio::join!(pop("old"), widen(&to)).0.unwrap();
-        let popped = pop("old || new").await.unwrap().popped("g");
-        assert_eq!(popped.unwrap_or_default().len(), 1);
+        let (old, ()) = tokio::join!(pop(&to, "old"), widen(&to));
+        assert_eq!((old, pop(&to, "old || new").await), (0, 1));
+    }
+}
+
+#[apply(simulated)]
+async fn a_later_or_unregistered_member_takes_no_message_by_its_old_filter() {
+    for is_registered in [true, false] {
+        for (cluster, at) in places(false).await {
+            let to = cluster.connect(at).await.with_timeout(2 * POLL);
+            if is_registered {
+                subscribe_to(&to, "c", "old", 1).await;
+                subscribe_to(&to, "first", "old || new", 2).await;
+            }
+            let (old, ()) = tokio::join!(pop(&to, "old"), widen(&to));
+            assert_eq!((old, pop(&to, "old || new").await), (0, 1));
+        }
+    }
+}
+
+#[apply(simulated)]
+async fn a_new_filter_hides_no_message_of_a_pop_in_progress() {
+    for (mut cluster, at) in places(false).await {
+        let to = cluster.connect(at).await.with_timeout(2 * POLL);
+        let leader = cluster.leader().await;
+        for round in 0..12 {
+            let message = Message::new("t", 0, &round.to_string(), "body").with_tag("old");
+            put(&to, &message).await;
+            // The heartbeat arrives at each stage of the commit, and once while that commit hangs.
+            let mut paused = Vec::from_iter((0..3).filter(|node| *node != leader));
+            paused.retain(|_| round == 11 && at == leader);
+            paused.iter().for_each(|node| cluster.pause(*node));
+            let change = async {
+                sleep(Duration::from_micros(round * 500)).await;
+                subscribe_to(&to, "c", &format!("old || {round}"), round as i64 + 1).await;
+                paused.iter().for_each(|node| cluster.resume(*node));
+            };
+            let (popped, ()) = tokio::join!(pop(&to, "old"), change);
+            assert!(popped == 1 || pop(&to, "old").await == 1, "hidden messages");
+        }
     }
 }
 

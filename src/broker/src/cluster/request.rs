@@ -8,6 +8,7 @@ use quorumlog_api::{Caller, ClientChannel, ClientRequest, Payload, REPLY_WITHIN,
 use quorumlog_protocol::frame::Frame;
 use quorumlog_raft::NodeId;
 use quorumlog_store::{ForwardedId, WriteId};
+use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
 
 /// The part of a request's time that is reserved for the leader's response to travel back.
@@ -52,6 +53,8 @@ pub(crate) struct Request {
     pub is_counted: bool,
     /// The id of the latest copy of a read that was forwarded to the leader.
     pub forwarded_id: Option<ForwardedId>,
+    /// For a long poll, a signal that is set when its filter is outdated.
+    pub filter_change: Option<Arc<SetOnce<()>>>,
 }
 
 impl Request {
@@ -72,6 +75,27 @@ impl Request {
             is_retry: false,
             is_counted: false,
             forwarded_id: None,
+            filter_change: None,
+        }
+    }
+
+    /// Returns whether [`Request::filter_changes`] has resolved.
+    pub fn has_outdated_filter(&self) -> bool {
+        self.filter_change
+            .as_deref()
+            .is_some_and(SetOnce::initialized)
+    }
+
+    /// Resolves when the filter of a long poll is outdated. With that filter, the poll would move
+    /// past newly matching messages. The new filter would not help, because the Java client checks
+    /// the response against the old tags.
+    pub fn filter_changes(&self) -> impl Future<Output = ()> + use<> {
+        let change = self.filter_change.clone();
+        async move {
+            match change {
+                Some(change) => *change.wait().await,
+                None => std::future::pending().await,
+            }
         }
     }
 

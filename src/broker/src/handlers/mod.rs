@@ -134,10 +134,13 @@ pub(crate) fn start(
             filter_change: |node, request| {
                 let (group, topic) = match &request.body {
                     ClientRequest::Pull(pull) => (&pull.group, &pull.topic),
-                    ClientRequest::Pop(pop) => (&pop.source.group, &pop.source.topic),
+                    // Without a filter, a pop moves past no message.
+                    ClientRequest::Pop(pop) if !matches!(pop.expression.as_str(), "" | "*") => {
+                        (&pop.source.group, &pop.source.topic)
+                    }
                     _ => return None,
                 };
-                node.clients.registry().filter_change(group, topic)
+                Some(node.clients.registry().filter_change(group, topic))
             },
             unmoved: |node, request| match request.body.kind() {
                 RequestKind::Pull => pull::read::unmoved(&node.pull, request),

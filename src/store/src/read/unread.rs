@@ -138,6 +138,13 @@ impl Store {
         })
     }
 
+    /// Returns whether a reset or a deletion may have replaced a group's offsets in a topic after
+    /// the position `since`.
+    pub fn may_have_replaced_offsets(&self, since: Position, group: &str, topic: &str) -> bool {
+        let state = self.shared.read();
+        state.metadata.replacements.may_follow(since, group, topic)
+    }
+
     /// Returns the offsets of a group's unread messages in the sealed segments up to position
     /// `end`, for each queue of `topic` that has any. May block on disk I/O.
     ///

@@ -234,27 +234,32 @@ impl<N: Send + Sync> PendingRead<N> {
         }
     }
 
-    /// Serves the request. A long poll ends when its group subscribes with another filter.
-    ///
-    /// With the old filter, the poll would move past newly matching messages. The new filter would
-    /// not help, because the Java client checks the response against the old tags.
+    /// Serves the request. A long poll ends when its filter is outdated.
     async fn read(&mut self) -> Served {
         let router = self.router.clone();
-        let change = (!self.request.long_poll().is_zero())
-            .then(|| (router.observers.filter_change)(&router.node, &self.request))
-            .flatten()
-            .filter(|_| !sabotage::on(Sabotage::OutdatedFilterSkips));
-        let is_outdated = async {
-            match &change {
-                Some(change) => change.wait().await,
-                None => std::future::pending().await,
-            }
-        };
+        if !self.request.long_poll().is_zero() && !sabotage::on(Sabotage::OutdatedFilterSkips) {
+            let watch = router.observers.filter_change;
+            self.request.filter_change = watch(&router.node, &self.request);
+        }
+        // A pop that is cancelled during its commit would hide its messages. It therefore ends
+        // only where it waits: in its handler, or while it is parked.
+        let may_cancel = !self.is_pop() || sabotage::on(Sabotage::CommittingPopCancelled);
         tokio::select! {
             biased;
-            () = is_outdated => Served::Here((router.observers.unmoved)(&router.node, &self.request)),
+            () = self.request.filter_changes(), if may_cancel => self.unmoved(),
             served = self.take_steps() => served,
         }
+    }
+
+    fn is_pop(&self) -> bool {
+        matches!(self.endpoint.handler, Handler::Pop(_))
+    }
+
+    fn unmoved(&self) -> Served {
+        Served::Here((self.router.observers.unmoved)(
+            &self.router.node,
+            &self.request,
+        ))
     }
 
     async fn take_steps(&mut self) -> Served {
@@ -452,6 +457,10 @@ impl<N: Send + Sync> PendingRead<N> {
         if let Err(refusal) = self.admit() {
             return Some(Served::Here(Err(refusal)));
         }
+        // The filter may have changed during a wait for the leader.
+        if !self.has_lost_copy && self.request.has_outdated_filter() {
+            return Some(self.unmoved());
+        }
         let router = self.router.clone();
         let client = self.request.channel.clone();
         let is_action = self.endpoint.is_action();
@@ -469,7 +478,9 @@ impl<N: Send + Sync> PendingRead<N> {
         let bytes = self.expected_bytes().await;
         let wait = self.request.long_poll();
         let forwarding = &self.router.cluster.forwarding;
-        let slot = (!wait.is_zero() && bytes <= UNRESERVED_BYTES_MAX)
+        // The leader may not learn of a new filter, and the call of a pop cannot be cancelled.
+        let must_park = self.is_pop() && self.request.filter_change.is_some();
+        let slot = (!wait.is_zero() && !must_park && bytes <= UNRESERVED_BYTES_MAX)
             .then(|| forwarding.admit_long_poll(&self.request))
             .flatten();
         // The futures are boxed, so that a parked poll does not hold the memory of a call.
@@ -557,9 +568,8 @@ impl<N: Send + Sync> PendingRead<N> {
     fn end(self: Box<Self>, served: Served) {
         // The forwarding node looks for the next leader, and refuses if it finds none.
         let may_return = self.attempt.is_forwarded && !self.endpoint.is_action();
-        let may_have_popped = self.has_lost_copy
-            && matches!(self.endpoint.handler, Handler::Pop(_))
-            && !sabotage::on(Sabotage::LostPopRefused);
+        let may_have_popped =
+            self.has_lost_copy && self.is_pop() && !sabotage::on(Sabotage::LostPopRefused);
         let outcome = match served {
             Served::Here(Err(refusal)) | Served::Elsewhere(Err(refusal)) if may_have_popped => {
                 Some(Err(Refusal::Unknown(

@@ -6,6 +6,7 @@
 //! `bounds` limits the memory that clients can occupy.
 
 mod bounds;
+mod filter_changes;
 mod group;
 pub(crate) mod shared;
 mod state;
@@ -245,21 +246,23 @@ impl Registry {
         }
     }
 
-    /// Returns a signal that is set when a group's subscription to a topic gets another filter.
-    pub fn filter_change(&self, group: &str, topic: &str) -> Option<Arc<SetOnce<()>>> {
-        let state = self.state.read();
-        let topic = state.consumers.get(group)?.topics.get(topic)?;
-        Some(topic.filter_change.clone())
+    /// Returns a signal that is set when a member of a group announces a new filter for a topic.
+    pub fn filter_change(&self, group: &str, topic: &str) -> Arc<SetOnce<()>> {
+        self.state.read().filter_changes.watch(group, topic)
     }
 
     /// Returns a group's subscription to a topic, if no member may have another filter for it.
     pub fn agreed_subscription(&self, group: &str, topic: &str) -> Option<Arc<SubscriptionData>> {
-        let agreed = {
-            let state = self.state.read();
-            let topic = state.consumers.get(group)?.topics.get(topic)?;
-            topic.is_agreed().then(|| topic.subscription.clone())
-        };
-        agreed.filter(|_| !self.awaits_subscriptions(group))
+        let state = self.state.read();
+        let group = state.consumers.get(group)?;
+        let topic = group.topics.get(topic).filter(|topic| topic.is_agreed())?;
+        // A lite pull consumer with assigned queues announces no subscription.
+        let is_known = |member: &Member| !member.topics.is_empty();
+        group
+            .members
+            .values()
+            .all(is_known)
+            .then(|| topic.subscription.clone())
     }
 
     /// Returns each group and topic for which the members have long had different filters, sorted.

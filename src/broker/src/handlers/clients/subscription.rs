@@ -66,7 +66,7 @@ pub(crate) fn is_by_tag(expression_type: &str) -> bool {
 }
 
 /// Identifies the filter of a subscription. The order and the spacing of tags have no effect.
-pub(super) fn filter_hash(data: &Subscription) -> u64 {
+pub(crate) fn filter_hash(data: &Subscription) -> u64 {
     let text = data.expression.trim();
     if !is_by_tag(&data.expression_type) {
         return xxh3_64(text.as_bytes());

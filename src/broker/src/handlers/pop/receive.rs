@@ -651,8 +651,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Runs `work` during the long poll. Returns `None` if the poll expires, or if this node stops
-    /// or loses leadership first.
+    /// Runs `work` during the long poll. Returns `None` if the poll expires or its filter is outdated,
+    /// or if this node stops or loses leadership first.
     async fn during_long_poll<T>(&self, work: impl Future<Output = Option<T>>) -> Option<T> {
         // A request that arrives during shutdown waits until its connection closes. An immediate
         // empty response would make the client poll in a tight loop.
@@ -661,6 +661,7 @@ impl<'a> Plan<'a> {
         let deposed = async { drop(view.wait_for(|view| view.leader != Some(view.node)).await) };
         tokio::select! {
             biased;
+            () = self.request.filter_changes() => None,
             done = work => done,
             () = sleep_until(self.until) => None,
             () = self.node.cluster.stopping(), if !stopping => None,

@@ -169,7 +169,8 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     let before = node.store.trimmed();
     let mut target = Target::sparing_unread(node, keys, wanted).await?;
     if target.position < wanted {
-        offsets::skip_unmatched(node, wanted).await?;
+        let groups = node.blocking(|store| store.protected_groups(|_| true));
+        offsets::skip_unmatched(node, &groups.await?, wanted).await;
         target = Target::sparing_unread(node, keys, wanted).await?;
     }
     let progress = match delete_up_to(node, planner, forced, target).await {
@@ -198,7 +199,9 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
         tracing::info!(position, "retention deleted old messages");
     }
     match unreported {
-        Some(why) if !ends.is_empty() => progress.and(Err(Refusal::Busy(why.to_string()))),
+        Some(why) if !ends.is_empty() => progress.and(Ok(Progress::HeldBack(
+            Hindrance::Unreported(why.to_string()),
+        ))),
         _ => progress,
     }
 }

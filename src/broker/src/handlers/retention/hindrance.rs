@@ -43,4 +43,7 @@ pub(super) enum Hindrance {
          (docs/guides/runbooks.md#free-disk-space)"
     )]
     NoSpace,
+    /// Holds the text about a voter whose limits are not known yet.
+    #[error("{0}")]
+    Unreported(String),
 }

@@ -7,16 +7,17 @@
 //!
 //! # Messages that no member wants
 //!
-//! A lite pull consumer commits only the messages that it has received, so with a rare tag its offset
-//! stands still. Before a trim that the group would stop, the leader tests the messages against the
-//! filter of the connected members, and commits past those that do not match. The client goes on
-//! committing its older offset, which the leader raises again.
+//! A lite pull consumer commits only the messages that it has received, so with a rare tag its
+//! offset stands still. When the group holds a segment that is due, or soon will be, the leader
+//! tests the messages against the filter of the connected members, and commits past those that do
+//! not match. The client goes on committing its older offset, which the leader raises again until
+//! the filter changes or a reset intervenes.
 
 use std::net::SocketAddrV4;
 use std::ops::Range;
 
 use quorumlog_api::{Caller, Cause, Refusal};
-use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::filter::{Filter, lists_tag};
 use quorumlog_protocol::message::Record;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Position, WriteKind};
@@ -27,9 +28,10 @@ use quorumlog_store::{
 
 use super::Retention;
 use super::fence::deletion_in_progress;
-use super::skipped::Key;
+use super::skipped::{Key, Unmatched};
 use crate::cluster::write::{Guard, Write};
 use crate::handlers::clients::consumer_list::all_members;
+use crate::handlers::clients::subscription::{filter_hash, is_by_tag};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::delivery;
@@ -70,7 +72,9 @@ pub(crate) fn admit_commit(
         )));
     }
     let key = (group.into(), topic.into(), queue);
-    let offset = node.skipped.raise(&key, offset.max(min));
+    let skipped = node.skipped.around(&key, offset.max(min));
+    let skipped = skipped.filter(|known| is_still_unmatched(node, &key, known));
+    let offset = skipped.map_or(offset.max(min), |known| known.offsets.end);
     // A trim that was planned with the stored offset must not follow a lower one.
     let moves_back = store.consumer_offset(group, topic, queue) > Some(offset);
     let guard = moves_back.then(|| {
@@ -135,31 +139,55 @@ async fn propose(node: &Proposing<Retention>, commits: Vec<Command>) -> Result<(
     delivery::deliver(node, writes).await.map(drop)
 }
 
-/// Returns the filter that all connected members of a group have for a topic, unless it matches
-/// everything. Pops move past the other messages by themselves.
-pub(super) fn selective_filter(node: &Retention, group: &str, topic: &str) -> Option<Filter> {
-    let subscription = node.clients.registry().agreed_subscription(group, topic)?;
-    let filter = subscription.filter(node.live().property_filter).ok()?;
-    (filter != Filter::All && !node.store.is_popping(group, topic)).then_some(filter)
+/// The filter that all connected members of a group have for a topic.
+struct Selection {
+    filter: Filter,
+    hash: u64,
+    /// The expression of a filter by tags, whose compiled form has only their hashes.
+    tags: Option<String>,
 }
 
-/// Commits past the messages before position `end` that the protected groups do not want.
+/// Returns `None` if the group may want any message. Pops move past the others by themselves.
+fn selection(node: &Retention, group: &str, topic: &str) -> Option<Selection> {
+    let subscription = node.clients.registry().agreed_subscription(group, topic)?;
+    let filter = subscription.filter(node.live().property_filter).ok()?;
+    let data = &subscription.data;
+    (filter != Filter::All && !node.store.is_popping(group, topic)).then(|| Selection {
+        filter,
+        hash: filter_hash(data),
+        tags: is_by_tag(&data.expression_type).then(|| data.expression.clone()),
+    })
+}
+
+/// Returns whether the result of a test still holds, and no reset asks for those messages.
+fn is_still_unmatched(node: &Retention, (group, topic, _): &Key, tested: &Unmatched) -> bool {
+    let is_same = selection(node, group, topic).is_some_and(|now| now.hash == tested.filter);
+    (is_same
+        && !node
+            .store
+            .may_have_replaced_offsets(tested.since, group, topic))
+        || sabotage::on(Sabotage::OutdatedSkipKept)
+}
+
+/// Commits past the messages before position `end` that the protected `groups` do not want. Returns
+/// whether it has committed anything. After an error, a group holds the log for all its messages.
 pub(super) async fn skip_unmatched(
     node: &Proposing<Retention>,
+    groups: &[String],
     end: Position,
-) -> Result<(), Refusal> {
-    let since = node.store.applied_term_and_end().1;
+) -> bool {
+    let _turn = node.skipped.turn.lock().await;
+    let log = |error: &Refusal| tracing::debug!(%error, "cannot skip unmatched messages");
     let mut skips = Vec::new();
-    for group in node
-        .blocking(|store| Vec::from_iter(protected(store)))
-        .await?
-    {
+    for group in groups.iter().filter_map(|name| node.store.group(name)) {
         for topic in group.kept_topics() {
-            skips.extend(unmatched(node, &group.name, topic, end).await?);
+            let found = unmatched(node, &group.name, topic, end).await;
+            skips.extend(found.inspect_err(log).unwrap_or_default());
         }
     }
     let mut commits = Vec::new();
-    for (key, offsets) in skips {
+    for (key, tested) in skips {
+        let offsets = &tested.offsets;
         // The consumer may have moved during the reads, in either direction.
         let (group, topic, queue) = &key;
         let (min, _) = node.store.queue_bounds(topic, *queue).unwrap_or((0, 0));
@@ -168,12 +196,15 @@ pub(super) async fn skip_unmatched(
             let first = start.max(min);
             first < offsets.end && node.store.messages_in(topic, *queue, first..offsets.start) == 0
         };
-        if start.is_some_and(is_within) && !sabotage::on(Sabotage::UnmatchedMessagesHold) {
-            commits.push(commit(&key, offsets.end, since));
-            node.skipped.add(key, offsets);
+        if start.is_some_and(is_within)
+            && is_still_unmatched(node, &key, &tested)
+            && !sabotage::on(Sabotage::UnmatchedMessagesHold)
+        {
+            commits.push(commit(&key, offsets.end, tested.since));
+            node.skipped.add(key, tested);
         }
     }
-    propose(node, commits).await
+    !commits.is_empty() && propose(node, commits).await.inspect_err(log).is_ok()
 }
 
 /// Returns the first unread offsets of each queue, as far as they precede `end` and do not match.
@@ -182,8 +213,9 @@ async fn unmatched(
     group: &str,
     topic: &str,
     end: Position,
-) -> Result<Vec<(Key, Range<i64>)>, Refusal> {
-    let Some(filter) = selective_filter(node, group, topic) else {
+) -> Result<Vec<(Key, Unmatched)>, Refusal> {
+    let since = node.store.applied_term_and_end().1;
+    let Some(selection) = selection(node, group, topic) else {
         return Ok(Vec::new());
     };
     let name = group;
@@ -194,8 +226,18 @@ async fn unmatched(
         let mut found = Vec::new();
         for (queue, offsets) in unread {
             let key = (group.clone(), topic.clone(), queue);
-            let wanted = first_wanted(store, &key, &filter, offsets.clone(), reads, host)?;
-            found.extend((wanted > offsets.start).then_some((key, offsets.start..wanted)));
+            let wanted = first_wanted(store, &key, &selection, offsets.clone(), reads, host)?;
+            let (offsets, filter) = (offsets.start..wanted, selection.hash);
+            if !offsets.is_empty() {
+                found.push((
+                    key,
+                    Unmatched {
+                        offsets,
+                        filter,
+                        since,
+                    },
+                ));
+            }
         }
         Ok(found)
     });
@@ -214,7 +256,7 @@ async fn unmatched(
 fn first_wanted(
     store: &Store,
     (_, topic, queue): &Key,
-    filter: &Filter,
+    Selection { filter, tags, .. }: &Selection,
     offsets: Range<i64>,
     reads: usize,
     host: SocketAddrV4,
@@ -224,7 +266,13 @@ fn first_wanted(
         match store.read(topic, *queue, from, FIRST_MATCH, filter, host)? {
             ReadOutcome::NoneMatched { next, .. } if next < offsets.end => from = next,
             ReadOutcome::Found { records, .. } if !sabotage::on(Sabotage::MatchesSkipped) => {
-                return Ok(Record::stored(&records).queue_offset().min(offsets.end));
+                let record = Record::stored(&records);
+                // The client drops a message whose tag only has the same hash.
+                let is_listed = |tags: &str| lists_tag(tags, record.properties().hot().tags);
+                if tags.as_deref().is_none_or(is_listed) || record.queue_offset() >= offsets.end {
+                    return Ok(record.queue_offset().min(offsets.end));
+                }
+                from = record.queue_offset() + 1;
             }
             ReadOutcome::NoneMatched { .. } | ReadOutcome::Found { .. } => return Ok(offsets.end),
             _ => break,

@@ -15,7 +15,6 @@ use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::fence::deletion_in_progress;
-use super::hindrance::Hindrance;
 use super::{ProtectionReport, Retention, offsets};
 use crate::cluster::PEER_QUERY_TIMEOUT;
 use crate::cluster::write::Write;
@@ -117,17 +116,11 @@ pub(super) async fn watch(node: Proposing<Retention>) {
         {
             tracing::debug!(%error, "cannot repair the offsets of the protected groups");
         }
-        let (keys, now_ms) = (node.live().retention.clone(), node.log_time_ms());
         let is_tight = is_tight(&node);
-        let found = node.blocking(move |store| survey(store, &keys, now_ms, is_tight));
-        // A round of deletion logs an index that cannot be read.
-        if let Ok(Ok((mut report, holders))) = found.await {
+        if let Some((mut report, holders)) = find_holders(&node, is_tight).await {
             if report.groups > 0 {
                 report.older_nodes = support::nodes_without(&node, Capability::KeepUnread);
             }
-            report
-                .holding
-                .retain(|group| !may_want_nothing(&node, group));
             report.holding.truncate(NAMED_MAX);
             node.cluster.backlog.set_holders(holders);
             *node.protection.write() = report;
@@ -137,16 +130,27 @@ pub(super) async fn watch(node: Proposing<Retention>) {
     }
 }
 
-/// Returns whether a round may yet find that no message of the oldest segment matches the filters
-/// of a group.
-fn may_want_nothing(node: &Retention, group: &str) -> bool {
-    let has_held = matches!(
-        &*node.hindrance.read(),
-        Some(Hindrance::Unread(groups)) if groups.iter().any(|name| name == group)
-    );
-    let is_selective = |topic: &str| offsets::selective_filter(node, group, topic).is_some();
-    let config = node.store.group(group);
-    !has_held && config.is_some_and(|config| config.kept_topics().any(is_selective))
+/// Returns the [`survey`]. The leader first commits past the messages that the reported groups do not
+/// want, so that a group which keeps up causes no warning.
+async fn find_holders(
+    node: &Proposing<Retention>,
+    is_tight: bool,
+) -> Option<(ProtectionReport, BTreeSet<String>)> {
+    let find = async || {
+        let (keys, now_ms) = (node.live().retention.clone(), node.log_time_ms());
+        let found = node.blocking(move |store| survey(store, &keys, now_ms, is_tight));
+        // A round of deletion logs an index that cannot be read.
+        found.await.ok()?.ok()
+    };
+    let found = find().await?;
+    if !found.0.holding.is_empty()
+        && node.cluster.accepts(WriteKind::Reclaim)
+        && let Some(oldest) = node.store.segment_ends().0.first().copied()
+        && offsets::skip_unmatched(node, &found.0.holding, oldest).await
+    {
+        return find().await;
+    }
+    Some(found)
 }
 
 /// Returns why the leader can free no space. A follower asks only if its clients may need that.

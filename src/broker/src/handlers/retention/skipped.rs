@@ -4,36 +4,59 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use parking_lot::RwLock;
+use quorumlog_raft::Position;
 use quorumlog_store::Store;
 
 /// A consumer group, a topic and a queue.
 pub(super) type Key = (String, String, i32);
 
-/// The offsets that this node has last committed past as the leader. None of them matches.
+/// Offsets of one queue, none of which matches a filter.
+#[derive(Clone, Debug)]
+pub(super) struct Unmatched {
+    pub offsets: Range<i64>,
+    /// The hash of the filter.
+    pub filter: u64,
+    /// The end of the applied log before the messages were tested.
+    pub since: Position,
+}
+
+/// The offsets that this node has last committed past as the leader.
 #[derive(Default)]
-pub(super) struct Skipped(RwLock<BTreeMap<Key, Range<i64>>>);
+pub(super) struct Skipped {
+    by_queue: RwLock<BTreeMap<Key, Unmatched>>,
+    /// Held from the test of messages until its commit, so that no earlier result follows a later one.
+    pub turn: tokio::sync::Mutex<()>,
+}
 
 impl Skipped {
-    /// Adds `offsets`, which may continue the known offsets.
-    pub fn add(&self, key: Key, offsets: Range<i64>) {
-        let mut all = self.0.write();
-        let earlier = all.get(&key).filter(|known| known.end == offsets.start);
-        let start = earlier.map_or(offsets.start, |known| known.start);
-        all.insert(key, start..offsets.end);
+    /// Adds offsets, which may continue the known ones.
+    pub fn add(&self, key: Key, mut new: Unmatched) {
+        let mut all = self.by_queue.write();
+        if let Some(known) = all.get(&key)
+            && (known.offsets.end, known.filter) == (new.offsets.start, new.filter)
+        {
+            (new.offsets.start, new.since) = (known.offsets.start, known.since);
+        }
+        all.insert(key, new);
     }
 
-    /// Returns the end of the skipped offsets that include `offset`, or else `offset`.
-    pub fn raise(&self, key: &Key, offset: i64) -> i64 {
-        let all = self.0.read();
-        let passed = all.get(key).filter(|known| known.contains(&offset));
-        passed.map_or(offset, |known| known.end)
+    /// Returns the skipped offsets that include `offset`.
+    pub fn around(&self, key: &Key, offset: i64) -> Option<Unmatched> {
+        let all = self.by_queue.read();
+        all.get(key)
+            .filter(|known| known.offsets.contains(&offset))
+            .cloned()
     }
 
-    /// Forgets the offsets that are deleted, or whose group is released.
+    /// Forgets the offsets that are deleted or reset, or whose group is released.
     pub fn prune(&self, store: &Store) {
-        self.0.write().retain(|(group, topic, queue), offsets| {
-            let bounds = store.queue_bounds(topic, *queue);
-            bounds.is_some_and(|(min, _)| min < offsets.end) && store.keeps_unread(group, topic)
-        });
+        self.by_queue
+            .write()
+            .retain(|(group, topic, queue), known| {
+                let bounds = store.queue_bounds(topic, *queue);
+                bounds.is_some_and(|(min, _)| min < known.offsets.end)
+                    && store.keeps_unread(group, topic)
+                    && !store.may_have_replaced_offsets(known.since, group, topic)
+            });
     }
 }

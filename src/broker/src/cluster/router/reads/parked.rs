@@ -1,12 +1,12 @@
 //! Long polls that wait at a follower, because a peer link has too few calls for all of them, or
-//! because their response needs a reservation of memory.
+//! because their response needs a reservation of memory. A pop with a filter always waits here.
 //!
 //! 1. The follower forwards the poll without a wait. Any response but an empty one ends the poll.
 //! 2. The follower waits until it has applied the state that the empty response reflects.
 //! 3. The poll is *parked* until the follower's state has something for it, or until it expires.
-//!    Step 1 follows in both cases, unless the consumer group was deleted. The poll then ends
-//!    with the earlier empty response. If the follower has not applied the deletion yet, the leader
-//!    refuses the poll.
+//!    Step 1 follows in both cases, unless the filter is outdated or the consumer group was
+//!    deleted. The poll then ends with the earlier empty response. If the follower has not applied
+//!    the deletion yet, the leader refuses the poll.
 //!
 //! The leader produces every response, including the last empty one. The follower's state only
 //! decides when to ask, so a stale state can delay a message but cannot change a response. A
@@ -72,6 +72,7 @@ impl<N: Send + Sync> PendingRead<N> {
                 refusal = revoked(&router, self.endpoint, request, &mut self.user_changes) => {
                     return Some(Err(refusal));
                 }
+                () = request.filter_changes() => return Some(Ok(empty)),
                 () = sleep_until(until) => (false, None),
                 next = park(&router, request, &empty, claim, next_wake) => (true, next),
             };

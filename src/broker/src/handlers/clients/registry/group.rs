@@ -8,7 +8,6 @@ use std::time::Duration;
 use quorumlog_api::limits::Permit;
 use quorumlog_api::{Caller, ClientChannel};
 use quorumlog_protocol::body::{ConsumeType, MessageModel, Subscription};
-use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
 use super::bounds::subscription_bytes;
@@ -46,8 +45,6 @@ pub(super) struct Consumers {
 
 pub(super) struct Topic {
     pub subscription: Arc<SubscriptionData>,
-    /// Is set when `subscription` gets another filter.
-    pub filter_change: Arc<SetOnce<()>>,
     /// The number of members with each [`filter_hash`]. With these counts, a heartbeat need not
     /// scan the other members.
     members: BTreeMap<u64, usize>,
@@ -89,11 +86,13 @@ pub(super) struct MemberConnection {
 /// other.
 impl Consumers {
     /// Adds the subscriptions of a member whose filters were `before`, and returns their filters.
+    /// Calls `on_change` with each topic whose waiting polls may now have an outdated filter.
     pub fn subscribe(
         &mut self,
         subscriptions: &[Subscription],
         before: &Filters,
         charge: impl Fn(u64) -> Permit,
+        on_change: impl Fn(&str),
     ) -> Filters {
         let announced = |data: &Subscription| Arc::new(SubscriptionData::new(data.clone()));
         let mut filters = Filters::new();
@@ -102,7 +101,6 @@ impl Consumers {
             let known = self.topics.entry(data.topic.clone());
             let known = known.or_insert_with(|| Topic {
                 subscription: announced(data),
-                filter_change: Arc::default(),
                 members: BTreeMap::new(),
                 conflict_since: None,
                 _permit: charge(subscription_bytes(data)),
@@ -113,10 +111,13 @@ impl Consumers {
             // that has just changed to an older version may only have sent a delayed heartbeat.
             let is_orphaned = !known.members.contains_key(&current_hash)
                 && before.get(&data.topic) == Some(&hash);
-            if data.version > version || is_orphaned {
-                if hash != current_hash {
-                    let _is_first = std::mem::take(&mut known.filter_change).set(());
-                }
+            let replaces = data.version > version || is_orphaned;
+            // Each member checks responses against its own filter, so each change counts.
+            let has_changed = before.get(&data.topic).is_some_and(|own| *own != hash);
+            if has_changed || known.members.is_empty() || (replaces && hash != current_hash) {
+                on_change(&data.topic);
+            }
+            if replaces {
                 known.subscription = announced(data);
                 known._permit = charge(subscription_bytes(data));
             }

@@ -7,6 +7,7 @@ use quorumlog_api::limits::{Exceeded, Permit};
 use quorumlog_protocol::body::{ConsumerData, Heartbeat, Subscription};
 
 use super::bounds::{ClientsError, REGISTRATION_BYTES, subscription_bytes, topic_list_bytes};
+use super::filter_changes::FilterChanges;
 use super::group::{Consumers, Location, Member, MemberConnection, remove_connection};
 
 #[derive(Default)]
@@ -19,6 +20,7 @@ pub(super) struct State {
     pub registrations: BTreeMap<Location, BTreeMap<Registration, usize>>,
     /// The share of `maxRegistrationBytes` of each connection that has a registration.
     pub permits: BTreeMap<Location, Permit>,
+    pub filter_changes: FilterChanges,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,7 +146,8 @@ impl State {
         member.fingerprint = Some(heartbeat.fingerprint);
         member.topics_permit = Some(charge(topic_list_bytes(&data.subscriptions)));
         let (before, count) = (std::mem::take(&mut member.topics), group.topics.len());
-        let filters = group.subscribe(&data.subscriptions, &before, charge);
+        let on_change = |topic: &str| self.filter_changes.announce(&data.group, topic);
+        let filters = group.subscribe(&data.subscriptions, &before, charge, on_change);
         let with_both = group.topics.len();
         group
             .members
