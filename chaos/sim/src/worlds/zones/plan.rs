@@ -135,6 +135,8 @@ impl Plan {
         ];
         let fault = faults[seed as usize % faults.len()];
         let load = match fault {
+            // The simulated disks of a long run would exceed the limit on memory.
+            Slow::AllLinks if seconds > 300 => Load::Light,
             Slow::AllLinks if seed % 2 == 1 => Load::Crowd { connections: 200 },
             Slow::AllLinks => Load::Steady,
             Slow::AllDisks | Slow::Distance => Load::Light,
