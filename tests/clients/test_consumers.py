@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from clients.reports import Script, java
-from harness import admin, builds
+from harness import admin, builds, web
 from harness.groups import NO_DISK_LIMITS, no_mode, slow_elections
 from harness.network import free_ports, start_relay
 from harness.processes import quorumlog, run
@@ -61,6 +61,21 @@ def test_a_wider_filter_gets_all_new_matches(kind, place, groups, out):
     wait_for_all(consumer, send(leader.address, "old", ["widen"]))
     time.sleep(2)
     wait_for_all(consumer, send(leader.address, "new", (f"new-{n}" for n in range(24))))
+
+
+def test_members_with_different_filters_are_reported(groups, out):
+    group = groups.start(1, mode=no_mode, **NO_DISK_LIMITS)
+    group.create_topic(TOPIC)
+    for kind in ["tags", "lite"]:
+        java(out, "JavaFilters", group.addresses("names"), TOPIC, kind)
+
+    def is_reported():
+        lines = web.get(group.nodes[0].url("metrics")).splitlines()
+        return any(line.startswith("quorumlog_filter_conflict{") for line in lines)
+
+    time.sleep(160)
+    assert not is_reported()
+    wait_for(is_reported, True)
 
 
 @pytest.mark.parametrize("client", ["java", "go"])

@@ -26,10 +26,11 @@ QUERIES = [
     for panel in BOARD["panels"]
     for target in panel["targets"]
 ]
-QUERIES += [re.fullmatch(r"(.*) (==|<|>=?) [\d.]+", rule["expr"])[1] for rule in RULES]
+QUERIES += [re.sub(r" (==|<|>=?) [\d.]+$", "", rule["expr"]) for rule in RULES]
 NEEDS_OTHER_ROLE = re.compile("quorumlog_(witness|remote|group_address)_|quorumlog-address")
 # test_alerts.py checks the metrics that need a certificate, a loss, a backlog or differing files.
-NEEDS_FAULT = re.compile("quorumlog_(tls_|deleted_unread_|log_held|setting_)")
+# clients/test_consumers.py checks conflicting filters. `group_left` compares two broker groups.
+NEEDS_FAULT = re.compile("quorumlog_(tls_|deleted_unread_|log_held|setting_|filter_)|group_left max")
 # clients/test_changes.py runs the scheduled backup, and checks its metric.
 NEEDS_BACKUP = re.compile("quorumlog_last_backup_")
 TRUTHS = {
@@ -50,6 +51,7 @@ TRUTHS = {
     'rocketmq_send_to_dlq_messages_total{consumer_group="reader",topic="kinds"}': 1,
     'rocketmq_commit_messages_total{topic="kinds"}': 2,
     'rocketmq_rollback_messages_total{topic="kinds"}': 1,
+    'quorumlog_protected_groups{topic="absent"}': 1,
     "rocketmq_half_messages": 1,
     'rocketmq_timer_enqueue_total{topic="kinds"}': 2,
     'rocketmq_timer_dequeue_total{topic="kinds"}': 1,
@@ -87,6 +89,8 @@ def shapes(text):
 def send_every_kind(address):
     admin.create_topic(address, "kinds", 1)
     admin.create_group(address, "reader")
+    kept = {"+keep.unread": "absent"}
+    admin.create_group(address, "keeper", consumeBroadcastEnable=False, attributes=kept)
     sent = admin.send(address, "kinds", bytes(2000))
     for later in [dict(DELAY=1), dict(TIMER_DELAY_SEC=2), dict(TIMER_DELAY_SEC=1000)]:
         admin.send(address, "kinds", **later)
