@@ -180,6 +180,8 @@ pub(super) async fn skip_unmatched(
     let log = |error: &Refusal| tracing::debug!(%error, "cannot skip unmatched messages");
     let mut skips = Vec::new();
     for group in groups.iter().filter_map(|name| node.store.group(name)) {
+        // Ten thousand groups without members would otherwise hold a worker for milliseconds.
+        tokio::task::coop::consume_budget().await;
         for topic in group.kept_topics() {
             let found = unmatched(node, &group.name, topic, end).await;
             skips.extend(found.inspect_err(log).unwrap_or_default());
