@@ -129,7 +129,9 @@ def test_a_protected_lite_pull_consumer_with_a_rare_tag_stops_no_send(groups, ou
     def store(body, tag, queue):
         nonlocal longest
         begun = time.monotonic()
-        patiently(lambda: admin.send(group.running()[0].address, TOPIC, body, queue=queue, TAGS=tag))
+        patiently(
+            lambda: admin.send(group.running()[0].address, TOPIC, body, queue=queue, TAGS=tag)
+        )
         longest = max(longest, time.monotonic() - begun)
 
     for turnover in range(12):

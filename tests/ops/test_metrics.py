@@ -30,7 +30,9 @@ QUERIES += [re.sub(r" (==|<|>=?) [\d.]+$", "", rule["expr"]) for rule in RULES]
 NEEDS_OTHER_ROLE = re.compile("quorumlog_(witness|remote|group_address)_|quorumlog-address")
 # test_alerts.py checks the metrics that need a certificate, a loss, a backlog or differing files.
 # clients/test_consumers.py checks conflicting filters. `group_left` compares two broker groups.
-NEEDS_FAULT = re.compile("quorumlog_(tls_|deleted_unread_|log_held|setting_|filter_)|group_left max")
+NEEDS_FAULT = re.compile(
+    r"quorumlog_(tls_|deleted_unread_|log_held|setting_|filter_)|group_left max by \(cluster, topic"
+)
 # clients/test_changes.py runs the scheduled backup, and checks its metric.
 NEEDS_BACKUP = re.compile("quorumlog_last_backup_")
 TRUTHS = {

@@ -170,8 +170,9 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     let mut target = Target::sparing_unread(node, keys, wanted).await?;
     if target.position < wanted {
         let groups = node.blocking(|store| store.protected_groups(|_| true));
-        offsets::skip_unmatched(node, &groups.await?, wanted).await;
-        target = Target::sparing_unread(node, keys, wanted).await?;
+        if offsets::skip_unmatched(node, &groups.await?, wanted).await {
+            target = Target::sparing_unread(node, keys, wanted).await?;
+        }
     }
     let progress = match delete_up_to(node, planner, forced, target).await {
         Ok(Progress::Complete) if node.store.trimmed() == before => {
