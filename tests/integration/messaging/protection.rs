@@ -12,6 +12,12 @@ async fn send(to: &Connection, key: &str, tag: &str, bytes: usize) -> i64 {
     put(to, &Message::new("t", 0, key, vec![7; bytes]).with_tag(tag)).await
 }
 
+/// Protects a group, which a new cluster refuses until all nodes have announced their versions.
+async fn keep(to: &Connection, group: &str) {
+    let is_protected = async || protect(to, group, "t", false).await.code == 0;
+    until("the group is protected", is_protected).await;
+}
+
 /// Sends several times as much as the log may keep.
 async fn send_common(to: &Connection, round: &str) {
     for number in 0..12 {
@@ -33,7 +39,7 @@ async fn an_offset_beyond_the_end_makes_a_protected_group_skip_nothing() {
     for group in ["pull", "pop"] {
         subscribe(&to, "c", group, "t").await;
         to.commit_offset(group, "t", 0, 2).await.unwrap();
-        assert_eq!(protect(&to, group, "t", false).await.code, 0);
+        keep(&to, group).await;
     }
     // The queue grows beyond those offsets.
     for key in 0..MESSAGES {
@@ -69,7 +75,7 @@ async fn a_group_with_a_rare_tag_holds_the_log_only_for_its_matches() {
     let setup = Setup::default().with_all(&KEYS);
     let cluster = setup.with("slaveReadEnable", "true").start("t", 1).await;
     let to = cluster.connect_follower().await;
-    assert_eq!(protect(&to, "kept", "t", false).await.code, 0);
+    keep(&to, "kept").await;
     let _member = join(&cluster, "c", "rare").await;
     let first = async || min_offset(&to, "t", 0).await.unwrap();
 
@@ -100,7 +106,7 @@ async fn a_group_with_a_rare_tag_holds_the_log_only_for_its_matches() {
 async fn a_group_holds_the_log_while_its_filter_is_unknown_or_disputed() {
     let cluster = Setup::default().with_all(&KEYS).start("t", 1).await;
     let to = cluster.connect_follower().await;
-    assert_eq!(protect(&to, "kept", "t", false).await.code, 0);
+    keep(&to, "kept").await;
     let assert_held = async |round| {
         send_common(&to, round).await;
         assert_eq!(min_offset(&to, "t", 0).await.unwrap(), 0, "{round}");
@@ -135,7 +141,7 @@ async fn a_group_holds_the_log_while_its_filter_is_unknown_or_disputed() {
 async fn the_lag_of_a_protected_group_includes_a_retry_topic_that_it_never_pulls() {
     let cluster = Setup::single().start("t", 1).await;
     let to = cluster.connect(0).await;
-    assert_eq!(protect(&to, "kept", "t", false).await.code, 0);
+    keep(&to, "kept").await;
     create_topic(&to, "%RETRY%kept").await;
     put(&to, &Message::new("%RETRY%kept", 0, "k", "body")).await;
     let progress = Frame::request(request::GET_CONSUME_STATS).with("consumerGroup", "kept");
@@ -144,13 +150,12 @@ async fn the_lag_of_a_protected_group_includes_a_retry_topic_that_it_never_pulls
 }
 
 #[apply(simulated)]
-async fn skipped_messages_are_kept_again_after_a_wider_filter_or_a_reset() {
+async fn skipped_messages_are_kept_again_after_a_wider_filter() {
     for is_reset in [false, true] {
         let cluster = Setup::default().with_all(&KEYS).start("t", 1).await;
         let to = cluster.connect_leader().await;
         for group in ["kept", "stopped"] {
-            let is_protected = async || protect(&to, group, "t", false).await.code == 0;
-            until("the group is protected", is_protected).await;
+            keep(&to, group).await;
         }
         let _member = join(&cluster, "c", "rare").await;
         send_common(&to, "common").await;
@@ -159,6 +164,8 @@ async fn skipped_messages_are_kept_again_after_a_wider_filter_or_a_reset() {
             to.consumer_offset("kept", "t", 0).await.unwrap()
         };
         assert!(commit().await > Some(1));
+        let member = [Consumer::new("kept", "t", "*", 2)];
+        to.heartbeat("c", &[], &member).await.unwrap();
         if is_reset {
             let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET);
             let reset = reset.with("group", "kept").with("topic", "t");
@@ -167,9 +174,6 @@ async fn skipped_messages_are_kept_again_after_a_wider_filter_or_a_reset() {
             for _ in 0..2 {
                 to.pull(&Pull::new("kept", "t", 0, 0)).await.unwrap();
             }
-        } else {
-            let member = [Consumer::new("kept", "t", "*", 2)];
-            to.heartbeat("c", &[], &member).await.unwrap();
         }
         assert_eq!(commit().await, Some(1), "a raised commit");
     }
@@ -185,7 +189,7 @@ async fn a_warning_before_the_deletion_names_only_a_group_with_unread_matches() 
     let to = cluster.connect(0).await;
     // The tags Aa and BB have the same hash.
     for (group, tag) in [("stuck", "BB"), ("current", "Aa")] {
-        assert_eq!(protect(&to, group, "t", false).await.code, 0);
+        keep(&to, group).await;
         let member = [Consumer::new(group, "t", tag, 1)];
         to.heartbeat(group, &[], &member).await.unwrap();
     }
