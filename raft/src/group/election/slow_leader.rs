@@ -79,8 +79,10 @@ impl SlowLeader {
             return Err(error);
         }
         if !self.give_way(&view).await {
-            // The transfer may have completed late, or this node may have given way meanwhile.
-            let is_intended = |leader: &NodeId| *leader == to || self.observer.has_given_way();
+            // A transfer that has begun can end in the late election of any voter. Otherwise another
+            // leader is a success only if it was requested, or if this node has given way meanwhile.
+            let has_left = error == NotElected || self.observer.has_given_way();
+            let is_intended = |leader: &NodeId| has_left || *leader == to;
             return other_leader(&self.view()).filter(is_intended).ok_or(error);
         }
         let mut views = self.connectivity.view.clone();
