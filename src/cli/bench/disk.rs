@@ -89,10 +89,8 @@ pub fn sync_p99(file: &File, limit: Duration) -> std::io::Result<Duration> {
 /// Measures small appends, with zeros ahead of them where the log writer would write zeros.
 fn appends_like_the_log(scratch: &Scratch, limit: Duration) -> std::io::Result<Measured> {
     let files = Env::real().files;
-    let (file, is_zeroed) = (
-        files.open(&scratch.path, false)?,
-        files.overwrites_in_place(&scratch.path),
-    );
+    let file = files.open(&scratch.path, false)?;
+    let is_zeroed = files.overwrites_in_place(&scratch.path);
     let mut zeroing = Zeroing::new(FILE_BYTES, 0);
     synced_writes(&scratch.file, APPEND_BYTES, limit, |batch| {
         zeroing.record(batch);

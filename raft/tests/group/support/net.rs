@@ -64,7 +64,8 @@ impl Cuts {
         self.undialed.lock().unwrap().insert((from, to));
     }
 
-    /// Sets the properties of the connections from and to `node`, except those that began without any.
+    /// Sets the properties of the connections from and to `node`. A connection that began without
+    /// any properties is not affected.
     pub fn set_uplink(&self, node: NodeId, uplink: Uplink) {
         self.uplinks.lock().unwrap().insert(node, uplink);
     }

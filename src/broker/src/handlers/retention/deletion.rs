@@ -200,9 +200,9 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
         tracing::info!(position, "retention deleted old messages");
     }
     match unreported {
-        Some(why) if !ends.is_empty() => progress.and(Ok(Progress::HeldBack(
-            Hindrance::Unreported(why.to_string()),
-        ))),
+        Some(why) if !ends.is_empty() => {
+            progress.and(Ok(Progress::HeldBack(Hindrance::Unreported(*why))))
+        }
         _ => progress,
     }
 }

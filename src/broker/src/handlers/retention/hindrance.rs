@@ -3,6 +3,8 @@
 //! Only the leader's round can tell which cause applies. The other nodes copy its text from the
 //! leader's report, because the node of a producer adds it to a refusal.
 
+use super::limits::Unreported;
+
 /// The reason why a round has not deleted the oldest segment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Hindrance {
@@ -43,7 +45,6 @@ pub(super) enum Hindrance {
          (docs/guides/runbooks.md#free-disk-space)"
     )]
     NoSpace,
-    /// Holds the text about a voter whose limits are not known yet.
-    #[error("{0}")]
-    Unreported(String),
+    #[error(transparent)]
+    Unreported(Unreported),
 }

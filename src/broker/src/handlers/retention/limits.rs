@@ -125,7 +125,7 @@ fn classify(report: Option<Report>, connected_at: Option<Instant>, uptime: Durat
 }
 
 /// The reason why a leader cannot know the common limits yet.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{} has not reported its retention settings yet. If this lasts, repair or stop that node",
     NodeName(*.0)

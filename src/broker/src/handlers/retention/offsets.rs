@@ -8,13 +8,14 @@
 //! # Messages that no member wants
 //!
 //! A lite pull consumer commits only the messages that it has received, so with a rare tag its
-//! offset stands still. When the group holds a segment that is due, or soon will be, the leader
-//! tests the messages against the filter of the connected members, and commits past those that do
-//! not match. The client goes on committing its older offset, which the leader raises again until
-//! the filter changes or a reset intervenes.
+//! offset stalls. When the group holds a segment that is due, or soon will be, the leader tests the
+//! messages against the filter of the connected members, and commits past the unmatched messages.
+//! The client continues to commit its older offset, which the leader raises again until the filter
+//! changes or a reset intervenes.
 
 use std::net::SocketAddrV4;
 use std::ops::Range;
+use std::sync::Arc;
 
 use quorumlog_api::{Caller, Cause, Refusal};
 use quorumlog_protocol::filter::{Filter, lists_tag};
@@ -31,7 +32,7 @@ use super::fence::deletion_in_progress;
 use super::skipped::{Key, Unmatched};
 use crate::cluster::write::{Guard, Write};
 use crate::handlers::clients::consumer_list::all_members;
-use crate::handlers::clients::subscription::{filter_hash, is_by_tag};
+use crate::handlers::clients::subscription::{SubscriptionData, filter_hash, is_by_tag};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::delivery;
@@ -142,31 +143,27 @@ async fn propose(node: &Proposing<Retention>, commits: Vec<Command>) -> Result<(
 /// The filter that all connected members of a group have for a topic.
 struct Selection {
     filter: Filter,
-    hash: u64,
-    /// The expression of a filter by tags, whose compiled form has only their hashes.
-    tags: Option<String>,
+    subscription: Arc<SubscriptionData>,
 }
 
-/// Returns `None` if the group may want any message. Pops move past the others by themselves.
+/// Returns `None` if the group may want any message. Pops move past other messages automatically.
 fn selection(node: &Retention, group: &str, topic: &str) -> Option<Selection> {
     let subscription = node.clients.registry().agreed_subscription(group, topic)?;
     let filter = subscription.filter(node.live().property_filter).ok()?;
-    let data = &subscription.data;
-    (filter != Filter::All && !node.store.is_popping(group, topic)).then(|| Selection {
+    let is_selective = filter != Filter::All && !node.store.is_popping(group, topic);
+    is_selective.then_some(Selection {
         filter,
-        hash: filter_hash(data),
-        tags: is_by_tag(&data.expression_type).then(|| data.expression.clone()),
+        subscription,
     })
 }
 
 /// Returns whether the result of a test still holds, and no reset asks for those messages.
 fn is_still_unmatched(node: &Retention, (group, topic, _): &Key, tested: &Unmatched) -> bool {
-    let is_same = selection(node, group, topic).is_some_and(|now| now.hash == tested.filter);
-    (is_same
-        && !node
-            .store
-            .may_have_replaced_offsets(tested.since, group, topic))
-        || sabotage::on(Sabotage::OutdatedSkipKept)
+    let filter = selection(node, group, topic).map(|now| filter_hash(&now.subscription.data));
+    let is_reset = node
+        .store
+        .may_have_replaced_offsets(tested.since, group, topic);
+    (filter == Some(tested.filter) && !is_reset) || sabotage::on(Sabotage::OutdatedSkipKept)
 }
 
 /// Commits past the messages before position `end` that the protected `groups` do not want. Returns
@@ -220,7 +217,7 @@ async fn unmatched(
     let Some(selection) = selection(node, group, topic) else {
         return Ok(Vec::new());
     };
-    let name = group;
+    let (name, filter) = (group, filter_hash(&selection.subscription.data));
     let (group, topic, host) = (group.to_string(), topic.to_string(), node.address());
     let found = node.blocking(move |store| -> Result<_, StoreError> {
         let unread = store.unread_before(&group, &topic, end)?;
@@ -229,7 +226,7 @@ async fn unmatched(
         for (queue, offsets) in unread {
             let key = (group.clone(), topic.clone(), queue);
             let wanted = first_wanted(store, &key, &selection, offsets.clone(), reads, host)?;
-            let (offsets, filter) = (offsets.start..wanted, selection.hash);
+            let offsets = offsets.start..wanted;
             if !offsets.is_empty() {
                 found.push((
                     key,
@@ -258,7 +255,10 @@ async fn unmatched(
 fn first_wanted(
     store: &Store,
     (_, topic, queue): &Key,
-    Selection { filter, tags, .. }: &Selection,
+    Selection {
+        filter,
+        subscription,
+    }: &Selection,
     offsets: Range<i64>,
     reads: usize,
     host: SocketAddrV4,
@@ -270,8 +270,10 @@ fn first_wanted(
             ReadOutcome::Found { records, .. } if !sabotage::on(Sabotage::MatchesSkipped) => {
                 let record = Record::stored(&records);
                 // The client drops a message whose tag only has the same hash.
-                let is_listed = |tags: &str| lists_tag(tags, record.properties().hot().tags);
-                if tags.as_deref().is_none_or(is_listed) || record.queue_offset() >= offsets.end {
+                let data = &subscription.data;
+                let is_wanted = !is_by_tag(&data.expression_type)
+                    || lists_tag(&data.expression, record.properties().hot().tags);
+                if is_wanted || record.queue_offset() >= offsets.end {
                     return Ok(record.queue_offset().min(offsets.end));
                 }
                 from = record.queue_offset() + 1;

@@ -48,7 +48,7 @@ impl Skipped {
             .cloned()
     }
 
-    /// Forgets the offsets that are deleted or reset, or whose group is released.
+    /// Drops the offsets that are deleted or reset, or whose group is released.
     pub fn prune(&self, store: &Store) {
         self.by_queue
             .write()

@@ -15,7 +15,7 @@ const REPORT_BYTES_MAX: usize = 256 * 1024;
 /// for a missing offset, and 2.1.1 reports itself as 2.1.0.
 const GO_VERSION_MIN: [u32; 3] = [2, 1, 1];
 /// The most finished messages that a rebalance may repeat. When the Go client drops its queues, it
-/// commits the offset of the first one and forgets the others.
+/// commits the offset of the first one and discards the others.
 const UNCOMMITTED_MAX: i64 = 100;
 
 /// A client's response to `GET_CONSUMER_RUNNING_INFO`: RocketMQ's `ConsumerRunningInfo`.
