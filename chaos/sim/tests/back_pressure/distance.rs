@@ -86,6 +86,18 @@ fn a_failover_fails_no_send_if_the_other_follower_lacks_entries() {
     group.join(&sends).assert_acknowledged_within(1500);
 }
 
+/// The election ends within `writeHoldTimeout`, but the new leader's takeover ends after it.
+#[test]
+fn no_send_is_refused_while_a_new_leader_takes_over() {
+    for at in [FOLLOWER, OTHER_FOLLOWER] {
+        let mut group = start_in(wide_zones(90));
+        let sends = paced(&mut group, at, 1000, 4, |_| send(100));
+        group.run_for(2500);
+        group.kill(LEADER);
+        group.join(&sends).assert_acknowledged_within(2000);
+    }
+}
+
 /// The leader's link carries 8 Mbit/s. The first sends of the flood expire in the log.
 #[test]
 fn a_flood_on_a_very_narrow_link_settles_into_definite_results() {

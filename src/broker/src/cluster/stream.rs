@@ -122,7 +122,7 @@ struct State {
     window: VecDeque<Slot>,
     window_max: usize,
     lanes: WriteLanes<OpenWrite>,
-    /// The time at which the stream last received an outcome from apply.
+    /// The time at which the stream last received an outcome from apply, or learned of a new leader.
     flowed: Option<Instant>,
     /// Whether an open write may need the clock to end.
     has_stuck_writes: bool,
@@ -441,6 +441,11 @@ impl Stream {
         state.cursor = None;
         state.pass.number += 1;
         state.pass
+    }
+
+    /// Lets the writes wait anew, because a new leader needs a few round trips to take over.
+    pub fn restart_holds(&self) {
+        self.state.lock().flowed = Some(Instant::now());
     }
 
     /// Starts the latest pass at the oldest open write, at the leader of `term`.

@@ -43,8 +43,13 @@ impl<N: Send + Sync> Sender<N> {
         let replaces = cluster.store.session_of(cluster.node());
         let mut sender = Sender { router, replaces };
         let mut view = cluster.group.view();
+        let mut led_term = None;
         loop {
             let (leader, term) = leadership_of(&view.borrow_and_update());
+            // A refusal during the takeover would report missing replicas while a majority works.
+            if leader.is_some() && led_term.replace(term) != Some(term) {
+                cluster.stream.restart_holds();
+            }
             // Without a leader, this node's own gate supplies the reason.
             let target = leader.unwrap_or(cluster.node());
             let is_replaced = async {
