@@ -376,6 +376,8 @@ registry! {
     CommittingPopCancelled = "committing-pop-cancelled";
     /// The leader raises a commit past skipped messages after a new filter or a reset.
     OutdatedSkipKept = "outdated-skip-kept";
+    /// The leader skips messages by its own filter, although a peer knows another one.
+    PeersFiltersIgnored = "peers-filters-ignored";
     /// A protected group keeps an offset beyond the end of its queue.
     OffsetBeyondEndKept = "offset-beyond-end-kept";
     /// A protected group holds the log for messages that its filter excludes.

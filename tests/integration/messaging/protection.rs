@@ -138,6 +138,33 @@ async fn a_group_holds_the_log_while_its_filter_is_unknown_or_disputed() {
 }
 
 #[apply(simulated)]
+async fn a_wider_filter_that_only_a_follower_knows_holds_the_log() {
+    for has_second_member in [false, true] {
+        let cluster = Setup::default().with_all(&KEYS).start("t", 1).await;
+        let to = cluster.connect_follower().await;
+        keep(&to, "kept").await;
+        let _member = join(&cluster, "c", "rare").await;
+        let member = |tags, version| [Consumer::new("kept", "t", tags, version)];
+        to.heartbeat("c", &[], &member("*", 2)).await.unwrap();
+        let mut others = Vec::new();
+        if has_second_member {
+            // The follower lists only the newest subscription, which is the leader's again.
+            others = join(&cluster, "other", "rare").await;
+            to.heartbeat("other", &[], &member("rare", 3))
+                .await
+                .unwrap();
+        }
+        send_common(&to, "wanted").await;
+        let first = min_offset(&to, "t", 0).await.unwrap();
+        assert_eq!(first, 0, "skipped by the leader's filter");
+
+        to.heartbeat("c", &[], &member("rare", 4)).await.unwrap();
+        displace(&to).await;
+        drop(others);
+    }
+}
+
+#[apply(simulated)]
 async fn the_lag_of_a_protected_group_includes_a_retry_topic_that_it_never_pulls() {
     let cluster = Setup::single().start("t", 1).await;
     let to = cluster.connect(0).await;

@@ -13,6 +13,10 @@ use crate::message::tags_code;
 /// different filters. It is absent if there are none.
 pub const CONFLICTING_TOPICS: &str = "conflictingTopics";
 
+/// An addition to `ConsumerConnection`, if the request names a `topic`: whether the members have
+/// different filters for that topic now. Version 1.2.0 omits it.
+pub const IS_DISPUTED: &str = "filterDisputed";
+
 /// One connected client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -39,6 +43,17 @@ pub fn of_consumers(group: &ConsumerData, members: &[Connection]) -> Value {
         "consumeType": CONSUME_TYPES[group.consume_type as usize],
         "messageModel": MESSAGE_MODELS[group.message_model as usize],
         "subscriptionTable": BTreeMap::from_iter(subscriptions),
+    })
+}
+
+/// Returns the subscription to a topic in a body from [`of_consumers`].
+pub fn subscription_in(body: &Value, topic: &str) -> Option<Subscription> {
+    let data = &body["subscriptionTable"][topic];
+    Some(Subscription {
+        topic: topic.to_string(),
+        expression: data["subString"].as_str()?.to_string(),
+        expression_type: data["expressionType"].as_str()?.to_string(),
+        version: data["subVersion"].as_i64()?,
     })
 }
 

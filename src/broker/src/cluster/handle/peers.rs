@@ -4,9 +4,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorumlog_api::{Caller, ClientRequest, ClientResponse, NodeReportRequest};
+use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::frame::Frame;
+use quorumlog_protocol::header::SentExt;
 use quorumlog_raft::NodeId;
 use quorumlog_store::{Deadline, ForwardedId};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
@@ -32,6 +36,21 @@ impl Cluster {
     pub(crate) async fn ask_peers(&self, body: ClientRequest) -> Vec<ClientResponse> {
         self.ask_others(&Request::new(body, Caller::NODE, Instant::now()))
             .await
+    }
+
+    /// Returns the bodies with which the peers answer `GET_CONSUMER_CONNECTION_LIST`. With a
+    /// `topic`, each also says whether its members have different filters for that topic.
+    pub(crate) async fn connection_lists(&self, group: &str, topic: Option<&str>) -> Vec<Value> {
+        let mut fields = SentExt::new();
+        fields.push("consumerGroup", group);
+        if let Some(topic) = topic {
+            fields.push("topic", topic);
+        }
+        let frame = Frame::request(code::GET_CONSUMER_CONNECTION_LIST, &fields);
+        let responses = self.ask_peers(ClientRequest::Admin(Box::new(frame))).await;
+        let replies = responses.into_iter().filter_map(ClientResponse::into_reply);
+        let bodies = replies.filter_map(|reply| serde_json::from_slice(&reply.body).ok());
+        bodies.collect()
     }
 
     /// Like [`Cluster::ask_peers`], for one peer. Returns `None` if the peer does not respond in

@@ -60,6 +60,9 @@ fn consumers(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
         let topics = conflicts.into_iter().map(|(_, topic)| topic);
         body[connections::CONFLICTING_TOPICS] = topics.collect();
     }
+    if let Some(topic) = request.frame().header.ext.text("topic") {
+        body[connections::IS_DISPUTED] = node.clients.registry().is_disputed(group, topic).into();
+    }
     Ok(reply(body))
 }
 

@@ -265,6 +265,16 @@ impl Registry {
             .then(|| topic.subscription.clone())
     }
 
+    /// Returns whether the members of a group have different filters for a topic.
+    pub fn is_disputed(&self, group: &str, topic: &str) -> bool {
+        let state = self.state.read();
+        let topic = state
+            .consumers
+            .get(group)
+            .and_then(|group| group.topics.get(topic));
+        topic.is_some_and(|topic| !topic.is_agreed())
+    }
+
     /// Returns each group and topic for which the members have long had different filters, sorted.
     /// With `only`, the other groups are omitted.
     pub fn conflicts(&self, only: Option<&str>) -> Vec<(String, String)> {

@@ -17,7 +17,8 @@ use std::net::SocketAddrV4;
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorumlog_api::{Caller, Cause, Refusal};
+use quorumlog_api::{Cause, Refusal};
+use quorumlog_protocol::body::connections;
 use quorumlog_protocol::filter::{Filter, lists_tag};
 use quorumlog_protocol::message::Record;
 use quorumlog_raft::sabotage::{self, Sabotage};
@@ -31,7 +32,6 @@ use super::Retention;
 use super::fence::deletion_in_progress;
 use super::skipped::{Key, Unmatched};
 use crate::cluster::write::{Guard, Write};
-use crate::handlers::clients::consumer_list::all_members;
 use crate::handlers::clients::subscription::{SubscriptionData, filter_hash, is_by_tag};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
@@ -217,7 +217,8 @@ async fn unmatched(
     let Some(selection) = selection(node, group, topic) else {
         return Ok(Vec::new());
     };
-    let (name, filter) = (group, filter_hash(&selection.subscription.data));
+    let filter = filter_hash(&selection.subscription.data);
+    let (name, topic_name) = (group, topic);
     let (group, topic, host) = (group.to_string(), topic.to_string(), node.address());
     let found = node.blocking(move |store| -> Result<_, StoreError> {
         let unread = store.unread_before(&group, &topic, end)?;
@@ -241,14 +242,25 @@ async fn unmatched(
         Ok(found)
     });
     let mut found: Vec<_> = found.await?.map_err(unreadable)?;
-    // A node that has just started lacks some members, and their filters may differ.
-    if !found.is_empty()
-        && all_members(&node.clients, Caller::NODE, name).await
-            != node.clients.registry().members(name)
-    {
+    if !found.is_empty() && peers_disagree(node, name, topic_name, filter).await {
         found.clear();
     }
     Ok(found)
+}
+
+/// Returns whether a peer knows a member or a filter that this node lacks. A node that has just
+/// started has not received all heartbeats, and any node can miss one.
+async fn peers_disagree(node: &Retention, group: &str, topic: &str, filter: u64) -> bool {
+    let lists = node.cluster.connection_lists(group, Some(topic)).await;
+    let members = node.clients.registry().members(group);
+    lists.iter().any(|list| {
+        let mut clients = list["connectionSet"].as_array().into_iter().flatten();
+        let subscription = connections::subscription_in(list, topic);
+        let has_other_filter = subscription.is_some_and(|data| filter_hash(&data) != filter)
+            || list[connections::IS_DISPUTED] == true;
+        clients.any(|client| !members.iter().any(|id| client["clientId"] == **id))
+            || (has_other_filter && !sabotage::on(Sabotage::PeersFiltersIgnored))
+    })
 }
 
 /// Returns the first of the `offsets` that matches or was not tested, or else their end. May block.

@@ -7,13 +7,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorumlog_api::reasons;
-use quorumlog_api::{ClientRequest, ClientResponse};
 use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::attributes::{Scope, has_effect};
 use quorumlog_protocol::body::connections::{self, Connection};
-use quorumlog_protocol::codes::request as code;
-use quorumlog_protocol::frame::Frame;
-use quorumlog_protocol::header::{SentExt, language_name};
+use quorumlog_protocol::header::language_name;
 use quorumlog_protocol::names;
 use quorumlog_store::QueueLag;
 use serde_json::{Value, json};
@@ -141,9 +138,7 @@ fn retries(node: &Node, group: &str) -> Value {
 
 /// Returns the members of a consumer group on all nodes that respond, with their subscriptions.
 pub(super) async fn members(node: &Node, group: &str) -> Value {
-    let responses = node.cluster.ask_peers(connection_list(group)).await;
-    let replies = responses.into_iter().filter_map(ClientResponse::into_reply);
-    let others = replies.filter_map(|reply| serde_json::from_slice(&reply.body).ok());
+    let others = node.cluster.connection_lists(group, None).await;
     let lists: Vec<Value> = own_members(node, group).into_iter().chain(others).collect();
     let clients = lists
         .iter()
@@ -165,13 +160,6 @@ pub(super) async fn members(node: &Node, group: &str) -> Value {
         "model": lists.first().map(|list| &list["messageModel"]),
         "subscriptions": BTreeMap::from_iter(topics),
     })
-}
-
-fn connection_list(group: &str) -> ClientRequest {
-    let mut fields = SentExt::new();
-    fields.push("consumerGroup", group);
-    let frame = Frame::request(code::GET_CONSUMER_CONNECTION_LIST, &fields);
-    ClientRequest::Admin(Box::new(frame))
 }
 
 /// Returns the members on this node, in the format of the other nodes' responses.
