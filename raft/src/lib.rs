@@ -15,11 +15,7 @@
 //! log        segments, log writer, vote file, recovery, positioned reads
 //! history    detection of logs with different histories
 //! types      ids, positions, entries, the state machine trait
-//! env        traits for files, network and clock
-//! sabotage   deliberate bugs for mutation tests
 //! timeline   recent times of entries and of background work
-//! tasks      supervised tasks
-//! begin      polling a future before it is spawned, to preserve order
 //! checksum   byte buffers with a cached CRC32C
 //! ```
 //!
@@ -33,22 +29,16 @@
 #![warn(missing_docs, clippy::missing_errors_doc)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-mod begin;
 mod checksum;
-pub mod env;
 pub mod group;
 mod history;
 pub mod log;
 pub mod offline;
 mod peer;
-pub mod sabotage;
 mod storage;
-pub mod tasks;
 pub mod timeline;
-pub mod timing;
 pub mod types;
 
-pub use begin::poll_once;
 pub use group::{
     CallError, Done, Group, LevelError, Proposal, ProposeError, RaftConfig, StartError,
 };

@@ -15,7 +15,7 @@ use quorumlog_broker::tls::{self, SecureNet, TlsError};
 use quorumlog_config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
 use quorumlog_protocol::access::{Credentials, Secret};
 use quorumlog_protocol::codes::request as code;
-use quorumlog_raft::env::{Env, Net};
+use quorumlog_runtime::env::{Env, Net};
 use tokio_rustls::TlsConnector;
 
 pub(super) use self::discovery::{ServerArgs, concurrently, only_group};

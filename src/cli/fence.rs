@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use quorumlog_raft::env::Env;
 use quorumlog_raft::log::{AddressList, base_name, identity_of, supersedes};
+use quorumlog_runtime::env::Env;
 use serde_json::json;
 
 use super::args::{Confirm, Format};

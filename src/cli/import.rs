@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorumlog_broker::client::split_addresses;
 use quorumlog_broker::import::{BrokerConf, Findings, Import, RecordCounts, Report};
 use quorumlog_migration::PLACEHOLDER_ID;
-use quorumlog_raft::env::Env;
+use quorumlog_runtime::env::Env;
 use serde::Serialize;
 use serde_json::{Value, json};
 

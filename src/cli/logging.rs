@@ -77,7 +77,7 @@ fn writer(path: Option<&Path>, keys: &LoggingConfig) -> Result<BoxMakeWriter, Cl
         None => Ok(BoxMakeWriter::new(journal::Stderr)),
         Some((_, Ok(file))) => Ok(BoxMakeWriter::new(Mutex::new(file))),
         // A node with a full disk must still start, because it can serve reads and vote.
-        Some((_, Err(error))) if quorumlog_raft::env::is_full(&error) => {
+        Some((_, Err(error))) if quorumlog_runtime::env::is_full(&error) => {
             Ok(BoxMakeWriter::new(journal::Stderr))
         }
         Some((path, Err(error))) => Err(CliError::new(format!(

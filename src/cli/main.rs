@@ -36,7 +36,7 @@ use self::error::{CliError, CliResult, runtime};
 
 fn main() -> ExitCode {
     quorumlog_api::limits::limit_malloc_arenas();
-    match quorumlog_raft::sabotage::warning() {
+    match quorumlog_runtime::sabotage::warning() {
         Ok(None) => {}
         Ok(Some(warning)) => eprintln!("quorumlog: {warning}"),
         Err(error) => {

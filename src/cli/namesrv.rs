@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use quorumlog_broker::server::{listener, name_server::Service};
+use quorumlog_broker::server::listener;
+use quorumlog_broker::server::name_server::Service;
 use quorumlog_config::NameServerConfig;
-use quorumlog_raft::env::Env;
+use quorumlog_runtime::env::Env;
 use tokio::runtime::Builder;
 
 use super::{CliError, CliResult, runtime, serve};

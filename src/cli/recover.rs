@@ -15,8 +15,8 @@ use quorumlog_broker::node::recover::{RecoverError, Recovered, Recovery, Summary
 use quorumlog_broker::node::rehearsal;
 use quorumlog_broker::node::salvage::Salvage;
 use quorumlog_config::{AddressError, Config, check_address};
-use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::{OfflineError, Purpose, Sources, TailChanges, TailChoice, Unchecked};
+use quorumlog_runtime::env::Env;
 use quorumlog_store::salvage::Report;
 use quorumlog_store::space::Demand;
 use quorumlog_store::{QueueEnd, StoreError};

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use parking_lot::Mutex;
 use quorumlog_broker::import::{Findings, Import, ImportError, Report};
 use quorumlog_config::Config;
-use quorumlog_raft::env::Env;
+use quorumlog_runtime::env::Env;
 
 const STORES: [(&str, &str); 3] = [
     ("plain-5.5.0-orderly", "n0"),

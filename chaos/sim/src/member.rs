@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use quorumlog_config::Config;
-use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use crate::check::counts::Counters;
 use crate::check::step::step_processes;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorumlog_drills::rng::Rng;
-use quorumlog_raft::env::faulty::Op;
+use quorumlog_runtime::env::faulty::Op;
 
 /// Node id, starting at 1. Id 0 is the host of the clients.
 pub type Node = u64;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog_drills::wire::{Frame, Message, Pull, SendForm, SendOptions, Topic, batch_body};
-use quorumlog_raft::env::faulty::Op;
+use quorumlog_runtime::env::faulty::Op;
 use quorumlog_sim::clients::connect;
 use quorumlog_sim::host::scheduler::{elapsed, task_polls};
 use quorumlog_sim::host::simulation::Simulation;

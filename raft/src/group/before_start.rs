@@ -11,11 +11,11 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
+use quorumlog_runtime::env::{Env, PeerListener, WriterMode};
 use tokio::task::JoinSet;
 
 use super::config::{RaftConfig, StartError};
 use super::membership::lost_data_rules::Others;
-use crate::env::{Env, PeerListener, WriterMode};
 use crate::log::{Directory, Log, Wanted};
 use crate::peer::{
     self, ConfigChecksum, Identity, Inbound, InboundError, Links, PeerStatus, Response,

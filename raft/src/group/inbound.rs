@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream;
 use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, stream};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendError;
 use parking_lot::Mutex;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 
 use super::before_start;
@@ -30,7 +30,6 @@ use crate::peer::{
     ConfigChecksum, Inbound, InboundError, PeerStatus, Report, Response, Responses, Slowness,
     SnapshotPart,
 };
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{
     AppendEntriesRequest, AppendResult, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,

@@ -8,6 +8,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::metrics::RaftMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
+use quorumlog_runtime::env::Env;
+use quorumlog_runtime::sabotage::{self, Sabotage};
+use quorumlog_runtime::tasks::Tasks;
 use tokio::sync::watch;
 
 use super::config::RaftConfig;
@@ -26,13 +29,10 @@ use super::membership::fencing::Fencing;
 use super::membership::lost_data::LostDataGuard;
 use super::promotion::replica::Replica;
 use super::view;
-use crate::env::Env;
 use crate::log::Log;
 use crate::peer::{CatchUp, Identity, Links};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{Payload, TypeConfig};
 use crate::storage::{AppliedAt, RaftNode};
-use crate::tasks::Tasks;
 use crate::types::{PeerService, Refusal, Role, View, WriteKind};
 
 /// State shared by all [`super::Group`] handles of a node.

@@ -26,6 +26,7 @@ mod voters;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_runtime::env::Env;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -50,7 +51,6 @@ pub use self::promotion::rules::Blocker;
 pub use self::roster::{Process, Registered, Roster};
 pub(crate) use self::start::identity as peer_identity;
 pub use self::voters::VoterError;
-use crate::env::Env;
 use crate::log::LogReader;
 pub use crate::log::{FlushMode, TrimPosition};
 use crate::types::*;

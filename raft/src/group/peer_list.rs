@@ -15,10 +15,10 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::Group;
 use super::voters::VOTERS_MIN;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, NodeName};
 
 /// The reason why a running node keeps its list of peers.

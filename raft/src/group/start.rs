@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
+use quorumlog_runtime::env::{Env, PeerListener, WriterMode, random};
+use quorumlog_runtime::sabotage::{self, Sabotage};
+use quorumlog_runtime::tasks::Tasks;
 use rand::Rng;
 use tokio::sync::watch;
 
@@ -39,13 +42,9 @@ use super::promotion::supervisor::Supervisor;
 use super::promotion::{self, expand, masterless};
 use super::view::Views;
 use super::{before_start, view};
-use crate::env::{Env, PeerListener, WriterMode, random};
-use crate::log::{Log, LogReader, OpenError, Options, Vote};
-use crate::log::{check_readable, lost_vote};
+use crate::log::{Log, LogReader, OpenError, Options, Vote, check_readable, lost_vote};
 use crate::peer::{self, CatchUp, Identity, Links, Network};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
-use crate::tasks::Tasks;
 use crate::types::{BoxError, DATA_VOTERS_MIN, NodeName, PeerService, StateMachine};
 
 /// Builds the state machine from the recovered log.

@@ -64,8 +64,9 @@ pub(crate) fn replicas(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> Vec<
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_runtime::env::faulty::FaultyFiles;
+
     use super::*;
-    use crate::env::faulty::FaultyFiles;
     use crate::log::tests::support::{entry, open, queue};
 
     #[tokio::test]

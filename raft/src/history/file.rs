@@ -7,9 +7,9 @@ use std::io;
 use std::path::Path;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::Files;
 
 use super::summary::Summary;
-use crate::env::Files;
 
 const FILE: &str = "history";
 

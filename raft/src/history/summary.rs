@@ -1,8 +1,8 @@
 //! The summary of a log that nodes exchange, and the pure rules that prove a fork.
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
-use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, Position, Stamp, Terms};
 
 /// The history of one node's log at one instant. A missing value proves nothing.

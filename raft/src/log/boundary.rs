@@ -1,7 +1,8 @@
 //! Decides which entries start a segment although the previous segment is not full.
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use super::format::codec::Kind;
-use crate::sabotage::{self, Sabotage};
 use crate::types::Position;
 
 /// Returns the position up to which an entry's payload deletes the log, or 0.

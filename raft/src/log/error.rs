@@ -3,9 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use rustix::io::Errno;
 
-use crate::sabotage::{self, Sabotage};
 use crate::types::{Level, Position};
 
 /// The remedy that precedes all others, because it loses nothing. After a failed write, ext4 can

@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorumlog_runtime::env::Files;
 
 use super::error::OpenError;
 use super::format::codec::{FRAME_BYTES, FrameError, Kind, Record, group_tag};
@@ -21,7 +22,6 @@ use super::format::vote::{Vote, VoteFile};
 use super::recovery::lost_vote::lost_vote;
 use super::recovery::segments::{count_purged, is_beginning};
 use super::recovery::tail::{Decision, Stop, beginning, decide};
-use crate::env::Files;
 use crate::types::{EntryId, Level, Position};
 
 /// A problem found in a data directory.

@@ -33,6 +33,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorumlog_runtime::env::WriterMode;
 use tokio::sync::{oneshot, watch};
 
 pub use self::boundary::TrimPosition;
@@ -40,15 +41,19 @@ pub(crate) use self::check::Held;
 pub(crate) use self::error::{MOUNT_AGAIN, is_lost};
 pub use self::error::{OpenError, ReadError};
 pub use self::format::address_list::AddressList;
+use self::format::codec::{self, Record};
 pub use self::format::generation::{base_name, is_rehearsal, supersedes};
 pub use self::format::header::Mark;
 pub use self::format::identity::{Identity, check_readable, identity_in, identity_of};
+use self::format::names::{FOUNDER, RESYNC_MARKER};
 pub(crate) use self::format::note::Note;
 pub use self::format::purged::Purged;
+use self::format::resync_marker;
 pub use self::format::vote::{Vote, vote_of};
 pub use self::open::{forget_identity, is_blank};
 pub use self::options::FlushMode;
 pub(crate) use self::options::Options;
+use self::read::entries;
 pub use self::read::reader::{LogReader, ScannedEntry};
 pub(crate) use self::recovery::lost_vote::lost_vote;
 pub(crate) use self::recovery::tail::beginning;
@@ -57,17 +62,11 @@ pub(crate) use self::repair::gaps::{Gap, Loss, Survey};
 pub(crate) use self::repair::patch::{Checked, Extent, Patch, Proven};
 pub(crate) use self::repair::raw_directory::{Directory, Locked, Wanted};
 pub(crate) use self::repair::replacement::Replacement;
-pub(crate) use self::shared::state::NewEntry;
-pub use self::zeroing::Zeroing;
-
-use self::format::codec::{self, Record};
-use self::format::names::{FOUNDER, RESYNC_MARKER};
-use self::format::resync_marker;
-use self::read::entries;
 use self::shared::Shared;
 use self::shared::queue::{Done, Job};
+pub(crate) use self::shared::state::NewEntry;
 use self::shared::state::State;
-use crate::env::WriterMode;
+pub use self::zeroing::Zeroing;
 use crate::timeline::{Milestone, Timeline};
 use crate::types::{EntryId, Members, Position};
 

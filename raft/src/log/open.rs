@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+use quorumlog_runtime::env::{DirLock, Env, Files, WriterMode};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 
 use super::Log;
@@ -21,9 +23,8 @@ use super::format::header::HEADER_BYTES;
 use super::format::identity::{self, Identity};
 use super::format::names::{FOUNDER, LOCK, LOG, NODE_ID, PURGED, RESYNC_MARKER, VOTE};
 use super::format::purged::{Purged, PurgedFile};
-use super::format::resync_marker;
-use super::format::segment;
 use super::format::vote::{Vote, VoteFile};
+use super::format::{resync_marker, segment};
 use super::options::{MAX_SEGMENT, Options};
 use super::recovery::segments::{Segments, drop_purged, find};
 use super::repair::{gaps, replacement};
@@ -32,10 +33,7 @@ use super::shared::cache::Cache;
 use super::shared::open_files::OpenFiles;
 use super::shared::queue::Queue;
 use super::shared::state::State;
-use super::writer::run;
-use super::writer::{Start, Writer};
-use crate::env::{DirLock, Env, Files, WriterMode};
-use crate::sabotage::{self, Sabotage};
+use super::writer::{Start, Writer, run};
 use crate::types::Level;
 
 /// The bytes that a start leaves free even without a reserve. A purge writes the snapshot and the

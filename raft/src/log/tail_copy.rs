@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::Files;
 
 use super::format::header::HEADER_BYTES;
 use super::format::names::{LOG, NODE_ID, PURGED, VOTE};
 use super::format::purged::{Purged, PurgedFile};
 use super::format::segment::Segment;
 use super::shared::Shared;
-use crate::env::Files;
 
 const CUT: &str = "cut";
 const COPIED_BYTES: u64 = 1 << 20;

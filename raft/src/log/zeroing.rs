@@ -10,8 +10,9 @@
 use std::io;
 use std::ops::Range;
 
-use crate::env::{DIRECT_BLOCK, LogFile, is_full};
-use crate::sabotage::{self, Sabotage};
+use quorumlog_runtime::env::{DIRECT_BLOCK, LogFile, is_full};
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use crate::types::NodeId;
 
 const BLOCK: u64 = DIRECT_BLOCK as u64;

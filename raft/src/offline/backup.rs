@@ -22,6 +22,8 @@
 
 use std::path::{Path, PathBuf};
 
+use quorumlog_runtime::env::{DirLock, Files};
+
 use super::contents::{self, CheckPayload, Contents, has};
 use super::copier::{self, Copier, Method};
 use super::damaged::{self, is_damage_in};
@@ -29,7 +31,6 @@ use super::error::{OfflineError, at};
 use super::links::Links;
 use super::progress::{Extent, OnProgress};
 use super::survey::recorded_voters;
-use crate::env::{DirLock, Files};
 use crate::log::AddressList;
 use crate::log::format::identity;
 use crate::log::format::names::{

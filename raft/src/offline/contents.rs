@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use quorumlog_runtime::env::{DirLock, Files};
+
 use super::error::{OfflineError, at};
 use super::progress::{Extent, OnProgress};
-use crate::env::{DirLock, Files};
 use crate::history;
 use crate::log::Identity;
 use crate::log::format::codec::decode_members;

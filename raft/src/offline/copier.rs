@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::{Files, LogFile};
 
 use super::contents::unlink;
 use super::damaged::{self, is_damage_in};
 use super::error::{OfflineError, at};
 use super::links::{self, Link, Links};
-use crate::env::{Files, LogFile};
 use crate::log::format::codec::encode_frame;
 use crate::log::format::header::{self, HEADER_BYTES, Header, Mark};
 use crate::log::format::names::{CHECKPOINT, DAMAGED, LINKS, LOG, PURGED, VOTE};

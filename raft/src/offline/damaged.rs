@@ -5,15 +5,14 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_runtime::env::Files;
 
 use super::contents::unlink;
 use super::error::{OfflineError, at};
-use crate::env::Files;
-use crate::log::AddressList;
 use crate::log::format::names::{CHECKPOINT, DAMAGED, LOG, NODE_ID, PURGED, VOTE};
 use crate::log::format::slots::BLOCK;
 use crate::log::format::{header, resync_marker, segment, snapshot};
-use crate::log::{OpenError, is_lost};
+use crate::log::{AddressList, OpenError, is_lost};
 
 const DAMAGED_TEXT: &str =
     "This is a copy of a damaged log. Only `quorumlog recover --accept-loss` can use it.\n";

@@ -23,10 +23,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::{FileStat, Files};
 
 use super::contents;
 use super::error::{OfflineError, at};
-use crate::env::{FileStat, Files};
 use crate::log::format::header::{self, Header, Mark};
 use crate::log::format::names::{LINKS, LOG};
 use crate::log::format::{resync_marker, segment};

@@ -10,12 +10,12 @@
 
 use std::path::Path;
 
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
-use crate::env::Files;
 use crate::history;
 use crate::log::{base_name, is_rehearsal, supersedes};
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Term};
 
 /// The end of a log. Its JSON form is stored with backups, and version 1.2.0 reads the public fields.

@@ -10,13 +10,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_runtime::env::{Env, Files};
 use tokio::sync::oneshot;
 
 use super::backup::is_vacant;
 use super::contents;
 use super::error::{OfflineError, at};
 use super::recovery::{FOUNDER_TEXT, members_of};
-use crate::env::{Env, Files};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{FRAME_BYTES, Kind, encode_members};
 use crate::log::format::generation::next_name;

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use crate::env::Files;
+use quorumlog_runtime::env::Files;
+
 use crate::log::format::codec::FRAME_BYTES;
 use crate::log::format::names::LOG;
 use crate::log::format::{header, segment};

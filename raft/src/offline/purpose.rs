@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use crate::env::Files;
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use crate::log::AddressList;
 use crate::log::format::generation::{next_name, rehearsal_name};
 use crate::log::format::names::FENCED;
 use crate::log::format::resync_marker;
-use crate::sabotage::{self, Sabotage};
 
 /// Terms that a fencing recovery skips. An election of the old group uses one term, and a restart
 /// of its master at most 2^20.

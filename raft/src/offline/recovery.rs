@@ -16,28 +16,27 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorumlog_runtime::env::{DirLock, Env, Files};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
-use super::backup;
 use super::contents::{self, CheckPayload, Contents, has, unlink};
 use super::copier::Method;
-use super::damaged;
 use super::error::{OfflineError, at};
-use super::links;
 use super::progress::OnProgress;
 use super::purpose::Purpose;
 use super::survey::{Survey, addresses_in, lacks_voters, recorded_voters};
 use super::tail::Tail;
-use crate::env::{DirLock, Env, Files};
+use super::{backup, damaged, links};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{Kind, encode_members};
 use crate::log::format::generation::base_name;
 use crate::log::format::names::{FENCED, FOUNDER, LINKS, LOCK, NODE_ID, UNRECOVERED, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, resync_marker};
-use crate::log::is_rehearsal;
-use crate::log::{FlushMode, Identity, Log, LogReader, NewEntry, Note, OpenError, Options, Vote};
+use crate::log::{
+    FlushMode, Identity, Log, LogReader, NewEntry, Note, OpenError, Options, Vote, is_rehearsal,
+};
 use crate::peer::RollCallAnswer;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Members, Peer};
 
 pub(super) const FOUNDER_TEXT: &str =

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_runtime::env::{Env, Files};
 
 use super::error::OfflineError;
-use crate::env::{Env, Files};
 use crate::group::RaftConfig;
 use crate::log::{AddressList, base_name, is_rehearsal, supersedes};
 use crate::peer::{NoAnswer, RollCallAnswer, roll_call};

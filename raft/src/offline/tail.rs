@@ -8,11 +8,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorumlog_runtime::env::{DirLock, Env};
 use tokio::time::timeout;
 
 use super::contents::{self, CheckPayload, Contents, has};
 use super::error::OfflineError;
-use crate::env::{DirLock, Env};
 use crate::group::{RaftConfig, peer_identity};
 use crate::history;
 use crate::log::format::codec::{Kind, decode_members};

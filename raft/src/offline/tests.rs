@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use super::contents::last_proven;
 use super::{OfflineError, Progress, Recovery, Sources, backup};
-use crate::env::Files;
-use crate::env::faulty::FaultyFiles;
 use crate::group::RaftConfig;
 use crate::log::format::segment;
 use crate::log::tests::support::{

@@ -12,14 +12,14 @@
 //! generation, so a call never stops the caller. An empty node and a node of another log receive no
 //! `Hello`. They also ignore it, in case the process has changed between the steps.
 
+use quorumlog_runtime::env::Net;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::timeout;
 
 use super::roll_call::{self, NoAnswer};
 use super::wire::handshake::{self, FENCING_CALLER, HANDSHAKE_TIMEOUT, Hello, Identity};
-use crate::env::Net;
 use crate::history::Summary;
 use crate::log::{base_name, is_rehearsal, supersedes};
-use crate::sabotage::{self, Sabotage};
 
 /// The process that a fencing call has found at an old member's address.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
+use quorumlog_runtime::env::{HANDSHAKE_FAILED, Net, PeerStream};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
@@ -21,7 +22,6 @@ use tokio::time::{sleep, timeout};
 use super::wire::frame::{Kind, OutFrame};
 use super::wire::handshake::{self, Hello, Identity};
 use super::wire::peer_status::PeerStatus;
-use crate::env::{HANDSHAKE_FAILED, Net, PeerStream};
 use crate::history::Summary;
 use crate::types::{EntryId, NodeId};
 

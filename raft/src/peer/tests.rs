@@ -13,15 +13,15 @@ use futures_util::stream::{self, BoxStream};
 use openraft::entry::EntryPayload;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
+use quorumlog_runtime::begin;
+use quorumlog_runtime::env::memory::MemoryNet;
+use quorumlog_runtime::env::{Net, PeerListener, PeerStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::client::network::Network;
 use super::wire::handshake;
 use super::*;
-use crate::begin::begin;
-use crate::env::memory::MemoryNet;
-use crate::env::{Net, PeerListener, PeerStream};
 use crate::log::tests::support::{self, until};
 use crate::storage::entry::{
     AppendEntriesRequest, LogEntry, Payload, RaftVote, StreamAppendResult, TypeConfig, VoteRequest,
@@ -210,7 +210,7 @@ async fn pair_with_spare_at(address: &'static str) -> Pair {
     };
     let links = Links::start(&identity(1), &peers, Arc::new(redirected));
     links.get(2).unwrap().connected().await.unwrap();
-    let log = support::open(&crate::env::faulty::FaultyFiles::new(1), 1000).unwrap();
+    let log = support::open(&quorumlog_runtime::env::faulty::FaultyFiles::new(1), 1000).unwrap();
     Pair {
         fake,
         gate,

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
+use quorumlog_runtime::env::{Clock, random};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use rand::Rng;
 use tokio::sync::watch;
 
@@ -16,11 +18,9 @@ use super::entry::{
     membership, raft_log_id,
 };
 use super::machine::AppliedAt;
-use crate::env::{Clock, random};
 use crate::history::{History, Summary};
 use crate::log::format::codec::{Kind, Record, decode_members, encode_members, framed};
 use crate::log::{Damage, Log, NewEntry, Vote};
-use crate::sabotage::{self, Sabotage};
 use crate::types::{AppliedMark, EntryId, NodeId, Stamp};
 
 /// Maximum total size in bytes of the entries in one read for replication or apply.

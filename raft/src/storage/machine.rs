@@ -14,6 +14,7 @@ use openraft::storage::{
 };
 use openraft::{EntryPayload, OptionalSend, StoredMembership};
 use parking_lot::Mutex;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 
 use super::entry::{
@@ -22,7 +23,6 @@ use super::entry::{
 };
 use crate::log::Log;
 use crate::log::format::codec::{FRAME_BYTES, encode_members, framed};
-use crate::sabotage::{self, Sabotage};
 use crate::timeline::Milestone;
 use crate::types::{AppliedMark, Committed, EntryId, Level, Position, Stamp, StateMachine};
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::AsyncRuntime;
 use openraft::impls::TokioRuntime as Tokio;
-
-use crate::env::random::{self, NodeRng};
+use quorumlog_runtime::env::random::{self, NodeRng};
 
 /// Delegates everything to tokio except random numbers, which come from `env::random`.
 #[derive(Debug)]

@@ -1,15 +1,16 @@
 //! Runs openraft's storage conformance suite against the log on real files.
 
+use std::io;
+
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, StorageError, StoredMembership};
-use std::io;
+use quorumlog_runtime::env::{Env, WriterMode};
 
 use super::entry::{RaftLogId, RaftMembership, TermId, TypeConfig, entry_id};
 use super::{LogStore, Machine, SnapshotData};
-use crate::env::{Env, WriterMode};
 use crate::log::{FlushMode, Log, Options};
 use crate::types::{AppliedMark, Committed, StateMachine};
 

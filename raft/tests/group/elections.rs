@@ -5,8 +5,8 @@ mod combinations;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::{NodeId, RaftConfig, WriteKind};
+use quorumlog_runtime::env::seeded_tokio;
 use tokio::time::{Instant, sleep};
 
 use crate::support::net::Uplink;

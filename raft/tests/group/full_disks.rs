@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
-use crate::support::{Cluster, eventually};
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::{ProposeError, Refusal, Role, WriteKind};
+use quorumlog_runtime::env::seeded_tokio;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::{Cluster, eventually};
 
 const RESERVE: u64 = 64 << 20;
 /// A number of free disk bytes that is more than any test needs.

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use crate::support::{Cluster, eventually};
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::group::{Blocker, MasterClaim, Roster, StartRole};
 use quorumlog_raft::log::inspect::inspect;
 use quorumlog_raft::{InSync, Level, Role};
+use quorumlog_runtime::env::seeded_tokio;
+
+use crate::support::{Cluster, eventually};
 
 const ALL: InSync = InSync {
     behind_max: 8 << 20,
@@ -170,7 +171,7 @@ fn truncated_payloads(cluster: &Cluster, node: u64) -> Vec<bytes::Bytes> {
     let copies: Vec<_> = std::fs::read_dir(cut).unwrap().flatten().collect();
     assert_eq!(copies.len(), 1);
     let mut payloads = Vec::new();
-    let files = quorumlog_raft::env::Env::real().files;
+    let files = quorumlog_runtime::env::Env::real().files;
     let report = inspect(&copies[0].path(), &*files, &mut |entry| {
         payloads.push(entry.payload.clone());
     });

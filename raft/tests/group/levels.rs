@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::support::{Cluster, Echo, Recorder, eventually};
 use bytes::Bytes;
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::log::{OpenError, identity_of};
 use quorumlog_raft::offline::{Recovery, Sources};
 use quorumlog_raft::{Group, Level, LevelError, NodeId, StartError};
+use quorumlog_runtime::env::seeded_tokio;
+
+use crate::support::{Cluster, Echo, Recorder, eventually};
 
 fn recorded_level(cluster: &Cluster, node: NodeId) -> Level {
     identity_of(&cluster.config(node).dir).unwrap().level

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::{InSync, NodeId, RaftConfig};
+use quorumlog_runtime::env::seeded_tokio;
 use tokio::time::sleep;
 
 use crate::support::{Cluster, eventually};

@@ -4,9 +4,9 @@ use std::fs;
 use std::pin::pin;
 use std::time::Duration;
 
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::group::FlushMode;
 use quorumlog_raft::{NodeId, Role};
+use quorumlog_runtime::env::seeded_tokio;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};

@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
-use crate::support::{Cluster, Echo, PATIENCE, Recorder, config, eventually};
 use bytes::Bytes;
-use quorumlog_raft::env::{Net, seeded_tokio};
 use quorumlog_raft::{CALLS_PER_LINK, CallError, Group, Role, StartError, WriteKind};
+use quorumlog_runtime::env::{Net, seeded_tokio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
+
+use crate::support::{Cluster, Echo, PATIENCE, Recorder, config, eventually};
 
 /// Sends bytes to a peer port and waits until the node closes the connection.
 async fn closed_after(cluster: &Cluster, address: &str, bytes: &[u8]) -> Vec<u8> {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use crate::support::{Cluster, eventually};
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::log::FlushMode;
+use quorumlog_runtime::env::seeded_tokio;
 use tokio::time::sleep;
+
+use crate::support::{Cluster, eventually};
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn nothing_is_purged_before_the_entry_that_allows_it_is_durable() {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::group::StartRole;
 use quorumlog_raft::log::AddressList;
 use quorumlog_raft::offline::{OfflineError, Recovery, Sources, TailChoice};
 use quorumlog_raft::{NodeId, REMOTE_IDS};
+use quorumlog_runtime::env::seeded_tokio;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::net::{Cuts, REMOTE_DELAY, Uplink};

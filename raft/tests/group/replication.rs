@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::support::{Cluster, PATIENCE, eventually};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::group::Timers;
 use quorumlog_raft::{ProposeError, Refusal, Role, WriteKind};
+use quorumlog_runtime::env::seeded_tokio;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::{Cluster, PATIENCE, eventually};
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn three_nodes_elect_a_leader_and_apply_the_same_entries() {

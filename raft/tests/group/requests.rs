@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::support::Cluster;
-use quorumlog_raft::env::seeded_tokio;
+use quorumlog_runtime::env::seeded_tokio;
 use tokio::time::{Instant, sleep};
+
+use crate::support::Cluster;
 
 const WRITES: usize = 100;
 

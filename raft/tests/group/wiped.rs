@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use crate::support::{Cluster, eventually};
 use quorumlog_raft::Role;
-use quorumlog_raft::env::seeded_tokio;
+use quorumlog_runtime::env::seeded_tokio;
 use tokio::time::sleep;
+
+use crate::support::{Cluster, eventually};
 
 /// Observation period, long enough for several elections.
 const WATCHED: Duration = Duration::from_secs(10);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::group::TransferError;
 use quorumlog_raft::log::OpenError;
 use quorumlog_raft::offline::{DamagedLog, OfflineError, Recovery, Sources};
 use quorumlog_raft::{Group, NodeId, RaftConfig, Refusal, Role, StartError, WriteKind};
+use quorumlog_runtime::env::seeded_tokio;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{Cluster, Echo, PATIENCE, eventually};

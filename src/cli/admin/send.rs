@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use quorumlog_broker::client::{Connection, NewMessage};
 use quorumlog_protocol::message::{new_unique_key, property};
 use quorumlog_protocol::permission::PERM_WRITE;
-use quorumlog_raft::env::Env;
+use quorumlog_runtime::env::Env;
 
 use self::destination::{Destination, PRODUCER_GROUP};
 pub(crate) use self::input::SendArgs;

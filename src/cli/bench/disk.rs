@@ -11,8 +11,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use quorumlog_raft::env::Env;
 use quorumlog_raft::log::Zeroing;
+use quorumlog_runtime::env::Env;
 use serde::Serialize;
 
 use super::args::DiskArgs;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use quorumlog_protocol::codes::response;
-use quorumlog_raft::env::PeerStream;
+use quorumlog_runtime::env::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::replies::Replies;

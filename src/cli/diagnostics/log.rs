@@ -5,17 +5,16 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use quorumlog_protocol::message::{Record, record_json};
-use quorumlog_raft::env::Env;
 use quorumlog_raft::log::inspect::{Inspected, Report, inspect};
 use quorumlog_raft::offline::{Extent, read_intact};
+use quorumlog_runtime::env::Env;
 use quorumlog_store::format::describe::{Described, command_text, describe};
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::args::{Format, ProgressLine, to_json};
 use crate::error::exit_status;
-use crate::table;
-use crate::{CliError, CliResult};
+use crate::{CliError, CliResult, table};
 
 /// Prints one line per entry from the index `first` on, followed by any damage found. With
 /// `messages`, prints one JSON line per message instead, and reports damage on standard error.

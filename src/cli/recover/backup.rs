@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use quorumlog_broker::node::recover::{self, Summary};
 use quorumlog_config::Config;
-use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::{Links, LogEnd, check_links};
+use quorumlog_runtime::env::Env;
 use quorumlog_store::space::Demand;
 
 use super::continuity::Record;

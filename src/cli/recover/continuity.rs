@@ -7,9 +7,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use quorumlog_raft::env::Env;
 use quorumlog_raft::log::{base_name, identity_of};
 use quorumlog_raft::offline::LogEnd;
+use quorumlog_runtime::env::Env;
 use quorumlog_store::replace_file;
 use serde::{Deserialize, Serialize};
 

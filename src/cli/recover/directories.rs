@@ -10,8 +10,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 
-use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::offline::marker_if_vacant;
+use quorumlog_runtime::env::{Env, Files};
 
 use super::continuity::Record;
 use super::series::backups_in;

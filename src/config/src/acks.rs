@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use quorumlog_api::REPLY_WITHIN;
-use quorumlog_raft::env::DEAD_AFTER;
+use quorumlog_runtime::env::DEAD_AFTER;
 
 use super::read::{ConfigError, Source};
 

@@ -8,7 +8,7 @@ pub(super) mod tls;
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 
 use ipnet::IpNet;
-use quorumlog_raft::env::real::source_towards;
+use quorumlog_runtime::env::real::source_towards;
 
 use super::durability_settings::Shape;
 use super::group::check_address;

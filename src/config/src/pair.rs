@@ -100,7 +100,7 @@ pub fn standby_broker_id(address: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_runtime::env::recorded::Samples;
 
     use super::*;
 

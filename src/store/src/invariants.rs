@@ -4,7 +4,7 @@
 //! Release builds do not, because a panic in apply would stop every replica permanently.
 
 use quorumlog_protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC, dlq_topic};
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::persist::shared::Shared;
 use super::state::State;

@@ -43,14 +43,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorumlog_protocol::access::Users;
 use quorumlog_protocol::filter::Filter;
-use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::{Level, LogReader};
+use quorumlog_runtime::env::{Env, WriterMode};
 use tokio::sync::watch;
-
-use self::persist::checkpointer::Checkpointer;
-use self::persist::log_bytes::LogBytes;
-use self::persist::route_cache::{CachedRoutes, RouteCache};
-use self::persist::shared::Shared;
 
 pub use self::format::command::{
     Command, CommandOutcome, NodeInfo, PlacementChange, SettingsSource, SubscriptionGroupConfig,
@@ -61,7 +56,11 @@ pub use self::format::pending::{PendingMessage, TimerKind};
 pub use self::format::unit::trim_position;
 pub use self::format::write_id::{Deadline, ForwardedId, Numbered, OPEN_NUMBERS_MAX, WriteId};
 pub use self::index::key_item::KeyKind;
+use self::persist::checkpointer::Checkpointer;
 pub use self::persist::files::{read_file, replace_file};
+use self::persist::log_bytes::LogBytes;
+use self::persist::route_cache::{CachedRoutes, RouteCache};
+use self::persist::shared::Shared;
 pub use self::read::Request as ReadRequest;
 pub use self::read::ages::SearchHint;
 pub use self::read::dead_letters::KeptLetters;

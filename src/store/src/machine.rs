@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_api::limits::Pacer;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::timeline::Work;
 use quorumlog_raft::{AppliedMark, Committed, Position, StateMachine};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
 use super::index::sealed::Sealed;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorumlog_config::Config;
-use quorumlog_raft::env::{Files, Space};
+use quorumlog_runtime::env::{Files, Space};
 
 /// The bytes that a message needs beyond its record: its operation header and its index rows.
 pub const BYTES_PER_MESSAGE: u64 = 80;

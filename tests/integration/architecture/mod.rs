@@ -14,7 +14,8 @@ const BROKER: &str = "src/broker/src";
 const CLI: &str = "src/cli";
 
 /// Source folders of the workspace's crates that have several modules.
-const CRATES: [&str; 11] = [
+const CRATES: [&str; 12] = [
+    "raft/runtime/src",
     "raft/src",
     "src/protocol/src",
     "src/api/src",

@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 
 use quorumlog_broker::node::role::RoleFiles;
-use quorumlog_raft::env::Env;
+use quorumlog_runtime::env::Env;
 
 use crate::common::pair::send;
 use crate::common::prelude::*;

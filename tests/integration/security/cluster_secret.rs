@@ -12,7 +12,7 @@ use quorumlog_config::{SecretConfig, SecurityConfig};
 use quorumlog_drills::simulator;
 use quorumlog_drills::wire::{HeaderKind, Identity};
 use quorumlog_drills::workload::Producers;
-use quorumlog_raft::env::{Net, PeerListener, PeerStream};
+use quorumlog_runtime::env::{Net, PeerListener, PeerStream};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

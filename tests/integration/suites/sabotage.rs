@@ -13,7 +13,7 @@ use crate::architecture::sources;
 use crate::common::prelude::*;
 
 /// Source of the registry, which defines all sabotage names.
-const REGISTRY: &str = include_str!("../../../raft/src/sabotage.rs");
+const REGISTRY: &str = include_str!("../../../raft/runtime/src/sabotage.rs");
 /// Table of the check that detects each sabotage.
 const TABLE: &str = include_str!("../../../chaos/mutation-tests.tsv");
 /// Patch that adds sabotages to dependencies.

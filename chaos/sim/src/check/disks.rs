@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorumlog_chaos::offline::{SEGMENT_HEADER_BYTES, Vote, vote};
 use quorumlog_drills::workload::hash;
-use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use super::verdict::{Verdict, violated};
 use crate::host::process::DIR;

@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use quorumlog_broker::node::{self, StartOptions};
 use quorumlog_config::Config;
-use quorumlog_raft::env::faulty::FaultyFiles;
-use quorumlog_raft::env::{Clock, Env, WriterMode};
 use quorumlog_raft::{AppliedMark, Committed, RaftConfig, StateMachine};
+use quorumlog_runtime::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::{Clock, Env, WriterMode};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 

@@ -61,7 +61,7 @@ impl Scheduler {
     /// Starts a simulation at time 0. `seed` determines Raft's random numbers on this thread, and
     /// the order in which `select!` polls its branches.
     pub fn new(seed: u64) -> Scheduler {
-        quorumlog_raft::env::random::seed_this_thread(seed ^ 0x0072_6166_7400);
+        quorumlog_runtime::env::random::seed_this_thread(seed ^ 0x0072_6166_7400);
         NOW.set(Duration::ZERO);
         RUNNING.set(None);
         Scheduler {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use super::broker::NodeHandles;
 use super::process::{BrokerProcess, Control, Exit};

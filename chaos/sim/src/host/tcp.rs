@@ -30,7 +30,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use quorumlog_drills::rng::Rng;
-use quorumlog_raft::env::{
+use quorumlog_runtime::env::{
     BoundPort, ClientListener, ClientSocket, Net, PeerListener, PeerStream, Ports, Resolver,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

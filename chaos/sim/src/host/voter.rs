@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use quorumlog_config::Config;
 use quorumlog_drills::workload;
-use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::{Committed, EntryId, Position};
+use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use super::broker::NodeHandles;
 use super::process::{BrokerProcess, CLIENT_PORT, broker_config};

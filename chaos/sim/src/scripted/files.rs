@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::BytesMut;
-use quorumlog_raft::env::{DirLock, Env, Files, LogFile};
+use quorumlog_runtime::env::{DirLock, Env, Files, LogFile};
 
 /// The free space of every simulated disk.
 pub const FREE_BYTES: u64 = 100 << 30;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorumlog_drills::simulator::{self, SimulatedProcess, Simulator, Stream};
 use quorumlog_raft::Level;
-use quorumlog_raft::env::{Env, WriterMode};
+use quorumlog_runtime::env::{Env, WriterMode};
 use rustix::process::Signal;
 use tokio::sync::Notify;
 use tracing_subscriber::EnvFilter;

@@ -11,8 +11,8 @@ use quorumlog_broker::node::{self, StartOptions};
 use quorumlog_broker::server::name_server::Service;
 use quorumlog_config::{AddressClaim, Config, LocalMachine, NameServerConfig};
 use quorumlog_raft::Level;
-use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;
+use quorumlog_runtime::env::Env;
 use tokio::sync::Notify;
 
 /// The way in which a program ends.

@@ -21,6 +21,7 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
 use super::rules::Restart;
@@ -28,7 +29,6 @@ use crate::group::config::RaftConfig;
 use crate::group::membership::lost_data_rules::{self, Others};
 use crate::log::Log;
 use crate::peer::PeerStatus;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, NodeId};
 
 /// The observations of a voter that has not caught up since its start.

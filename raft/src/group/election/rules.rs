@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use crate::group::membership::lost_data_rules::{self, Blocked, Resync};
 use crate::peer::PeerStatus;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, NodeId, NodeName, Role, View};
 
 /// Delay between the campaigns of successive followers after the leader disconnects. It lets the

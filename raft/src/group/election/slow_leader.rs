@@ -20,6 +20,7 @@
 
 use std::sync::Arc;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::timeout;
 
 use super::observer::Observer;
@@ -28,7 +29,6 @@ use crate::group::leadership::connectivity::Connectivity;
 use crate::group::leadership::monitor::Monitor;
 use crate::group::leadership::slowness::{SUPPORTED_RATE, needs_slow_link};
 use crate::group::leadership::transfer::{TransferError, Transfers};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::forced_vote::resign;
 use crate::types::{NodeId, View};
 

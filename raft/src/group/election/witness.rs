@@ -16,13 +16,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep};
 
 use super::observer::Observer;
 use crate::group::leadership::connectivity::Connectivity;
 use crate::group::leadership::transfer::{Reason, Transfers};
 use crate::peer::Activity;
-use crate::sabotage::{self, Sabotage};
 use crate::storage::forced_vote::resign;
 use crate::types::{Role, View};
 

@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
 use super::quorum::{Quorum, read_lease};
-use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, Refusal, Role, WriteKind};
 
 /// The node state on which the gate decides.

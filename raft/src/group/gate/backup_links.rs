@@ -9,7 +9,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::env::{Files, Space};
+use quorumlog_runtime::env::{Files, Space};
+
 use crate::group::config::RaftConfig;
 use crate::log::format::names::SCHEDULED_LINKS;
 
@@ -87,8 +88,9 @@ impl BackupLinks {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_runtime::env::Env;
+
     use super::*;
-    use crate::env::Env;
 
     fn links(dir: PathBuf, percent_max: u8, reserve: u64) -> BackupLinks {
         BackupLinks {

@@ -18,17 +18,17 @@ use std::time::Duration;
 
 use openraft::entry::EntryPayload;
 use parking_lot::Mutex;
+use quorumlog_runtime::env::{Env, Space, WriterMode};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::admission::SpaceLevel;
 use super::backup_links::BackupLinks;
 use super::blocked::{FirstCommitWait, NewLeader};
-use crate::env::{Env, Space, WriterMode};
 use crate::group::config::RaftConfig;
 use crate::log::Log;
 use crate::peer::{InboundError, Links, PeerStatus};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{AppendEntriesRequest, LogEntry, entry_id};
 use crate::types::{EntryId, NodeId, NodeName, Refusal, WriteKind};
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{TypeConfig, entry_id};
 use crate::types::{EntryId, Refusal};
 

@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_runtime::env::DEAD_AFTER;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
-use crate::env::DEAD_AFTER;
 use crate::log::Log;
 use crate::peer::Link;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{Position, Refusal};
 
 /// A voter that lacks committed entries counts if it can reach the end of the log in this time.

@@ -1,11 +1,11 @@
 //! Proposals, and the checks of the gate and of the read lease.
 
 use bytes::Bytes;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use crate::group::Group;
 use crate::group::gate::admission;
 use crate::group::gate::proposal::{self, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::Reply;
 use crate::storage::entry::Payload;
 use crate::types::{Refusal, WriteKind};

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use quorumlog_runtime::env::DEAD_AFTER;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
-use crate::env::DEAD_AFTER;
 use crate::group::membership::roles;
 use crate::group::{Group, ServedBytes, Speeds};
 use crate::peer::Link;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, InSync, NodeId, Role};
 
 impl Group {

@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -15,7 +16,6 @@ use super::contact::LeaderContact;
 use crate::group::config::RaftConfig;
 use crate::group::gate::quorum::{Quorum, read_lease};
 use crate::peer::{Contacts, Link, Links, PeerStatus};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::types::{NodeId, Role, View, is_remote};
 

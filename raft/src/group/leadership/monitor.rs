@@ -7,13 +7,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::slowness::{SUPPORTED_RATE, Second, Speed, Trend};
 use crate::log::Log;
 use crate::peer::{Link, Links};
-use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, Position, Role, View};
 
 /// The intervals between the samples of a leader, and of other nodes.

@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 /// The lowest rate of a supported link, in bytes per second (40 Mbit/s).
 pub const SUPPORTED_RATE: u64 = 5_000_000;

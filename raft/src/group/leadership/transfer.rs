@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 use super::connectivity::Connectivity;
 use crate::group::gate::disk_space::DiskSpace;
 use crate::peer::Link;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, NodeName, Role, View, WriteKind};
 
 /// Number of leases within which a successor must be elected.
@@ -219,7 +219,7 @@ impl Transfers {
             return Err(TransferError::NotLeader);
         }
         let to = self.successor(reason, &view).await?;
-        let task = crate::tasks::detach(async move {
+        let task = quorumlog_runtime::tasks::detach(async move {
             let _only = transfers.running.lock().await;
             if !transfers.has_started(view.term) {
                 tracing::info!(

@@ -22,13 +22,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
 use crate::log::format::snapshot;
 use crate::log::{Log, Vote};
 use crate::peer::{CatchUp, InboundError, Links, SnapshotPart};
-use crate::sabotage::{self, Sabotage};
 use crate::types::{Checkpoint, EntryId, NodeId, NodeName, Role, View};
 
 pub(super) const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;

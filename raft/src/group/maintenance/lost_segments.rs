@@ -26,16 +26,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorumlog_runtime::env::WriterMode;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::timeout;
 
 use super::install::SNAPSHOT_BYTES_MAX;
-use crate::env::WriterMode;
 use crate::group::config::RaftConfig;
 use crate::group::membership::lost_data_rules::{Others, can_resync};
 use crate::log::format::snapshot;
 use crate::log::{Directory, Gap, Log, Loss, Replacement, Survey, TrimPosition, Wanted};
 use crate::peer::{Link, Links};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::entry_id;
 use crate::types::{BoxError, Checkpoint, NodeId};
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use quorumlog_runtime::env::is_full;
 use tokio::time::{sleep, timeout};
 
-use crate::env::is_full;
 use crate::log::Log;
 use crate::peer::CatchUp;
 use crate::storage::RaftNode;

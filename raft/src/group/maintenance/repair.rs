@@ -39,11 +39,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_runtime::env::{Env, WriterMode};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::lost_segments::{COPIES_TIMEOUT, Reasons, Sources};
 use super::remedy::{Cause, remedy};
-use crate::env::{Env, WriterMode};
 use crate::group::before_start::{BeforeStart, RESPONSE_TIMEOUT};
 use crate::group::config::{RaftConfig, RosterSource};
 use crate::log::format::codec::Expected;

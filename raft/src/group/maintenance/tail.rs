@@ -18,13 +18,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::group::config::RaftConfig;
 use crate::log::Log;
 use crate::peer::Links;
-use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::types::{AppliedMark, Checkpoint, Committed, DATA_VOTERS_MIN, NodeId, StateMachine};
 

@@ -99,11 +99,11 @@ mod tests {
 
     use bytes::Bytes;
     use futures_util::future::BoxFuture;
+    use quorumlog_runtime::env::faulty::FaultyFiles;
+    use quorumlog_runtime::env::memory::MemoryNet;
+    use quorumlog_runtime::env::{Env, seeded_tokio};
 
     use super::*;
-    use crate::env::faulty::FaultyFiles;
-    use crate::env::memory::MemoryNet;
-    use crate::env::{Env, seeded_tokio};
     use crate::group::{Group, RaftConfig};
     use crate::types::{AppliedMark, Committed, NodeId, PeerService, StateMachine};
 

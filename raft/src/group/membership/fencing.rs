@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_runtime::env::Env;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::env::Env;
 use crate::log::{AddressList, base_name};
 use crate::peer::{Identity, OldMember, fencing_call};
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use quorumlog_runtime::env::Env;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::env::Env;
 use crate::group::config::RaftConfig;
 use crate::history::{History, Summary, file};
 use crate::log::{FlushMode, Log, Note};
-use crate::sabotage::{self, Sabotage};
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -30,10 +30,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_runtime::env::{Env, Files};
 use tokio::time::{sleep, timeout};
 
 use super::lost_data::LostDataGuard;
-use crate::env::{Env, Files};
 use crate::group::config::{RaftConfig, StartError};
 use crate::log::format::names::{FENCED, UNRECOVERED};
 use crate::log::format::resync_marker;

@@ -24,9 +24,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use crate::peer::Links;
-use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::storage::entry::members;
 use crate::types::{BoxError, Level, Levels, Members, NodeId, NodeName, Refusal};

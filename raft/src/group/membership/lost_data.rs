@@ -38,6 +38,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -45,7 +46,6 @@ use super::lost_data_rules::{self as rules, Others, Resync};
 use crate::group::config::RaftConfig;
 use crate::log::Log;
 use crate::peer::{ConfigChecksum, InboundError, Links, PeerStatus};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::AppendEntriesRequest;
 use crate::types::{EntryId, NodeId, NodeName};
 

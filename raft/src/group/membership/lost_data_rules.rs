@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use crate::peer::{ConfigChecksum, PeerStatus};
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, NodeId, NodeName};
 
 /// The latest status of each peer; `None` if the peer has not responded.

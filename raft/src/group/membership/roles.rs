@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
 use crate::peer::Links;
-use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::storage::entry::members;
 use crate::types::{DATA_VOTERS_MIN, NodeId, NodeName, Role, View, is_remote};

@@ -12,10 +12,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorumlog_runtime::env::Clock;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
-use crate::env::Clock;
-use crate::sabotage::{self, Sabotage};
 use crate::types::EntryId;
 
 /// A slave is in sync if it has everything that its master had committed this long ago. The time

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorumlog_runtime::env::Env;
 use tokio::time::sleep;
 
 use super::rules::master_of;
-use crate::env::Env;
 use crate::group::before_start::StartupPeers;
 use crate::group::config::{RaftConfig, StartError};
 use crate::group::membership::lost_data_rules::Others;

@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
+use quorumlog_runtime::env::Clock;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::contact::{Contact, LossRecord, State, Suspension};
 use super::rules::{Blocker, master_of};
-use crate::env::Clock;
 use crate::group::gate::disk_space::DiskSpace;
 use crate::group::roster::Roster;
 use crate::log::{Log, Note};
@@ -243,7 +243,7 @@ impl Replica {
         let leader = request.vote.leader_id;
         let term = leader.term;
         let candidate = leader.voted_for;
-        let promised = crate::tasks::detach(async move {
+        let promised = quorumlog_runtime::tasks::detach(async move {
             if term > self.term() && self.leads() {
                 tracing::info!("handing over the master role to a promoted slave");
                 self.drain().await;

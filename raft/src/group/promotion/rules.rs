@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use crate::group::config::MasterClaim;
 use crate::group::roster::Roster;
 use crate::peer::Report;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Members, NodeId, epoch_of, first_term_of};
 
 /// Time for which a candidate tries to reach a replica before it may skip that replica.

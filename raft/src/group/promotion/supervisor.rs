@@ -13,6 +13,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
 use openraft::vote::{RaftLeaderId, RaftVote as _};
+use quorumlog_runtime::env::{Env, random};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -22,12 +24,10 @@ use super::replica::{Replica, Standing};
 use super::rules::{
     self, Blocker, PromotionStep, SKIP_AFTER, Situation, Takeover, TakeoverAttempt,
 };
-use crate::env::{Env, random};
 use crate::group::config::{EpochPayload, MasterClaim};
 use crate::group::roster::Roster;
 use crate::log::{Note, supersedes};
 use crate::peer::{Link, Report};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{LogEntry, Payload, RaftVote, entry_id, membership, raft_log_id};
 use crate::storage::forced_vote::promise_request;
 use crate::types::{EntryId, NodeId, Peer, UNKNOWN_CANDIDATE, epoch_of, proxy_of};

@@ -5,8 +5,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::BytesMut;
-
-use crate::env::Files;
+use quorumlog_runtime::env::Files;
 
 const BYTES_MAX: u64 = 64 << 10;
 

@@ -4,10 +4,10 @@
 use std::io;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::LogFile;
 
 use super::codec::{u32_at, u64_at};
 use super::slots::{BLOCK, SLOT_BYTES, decode_slot, encode_slot, newest};
-use crate::env::LogFile;
 use crate::types::{EntryId, Position};
 
 /// Size of a segment's header in bytes, which is also the file offset of the first entry.

@@ -6,10 +6,10 @@
 use std::path::Path;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::{Env, Files, LogFile, open_for_check};
 
 use super::codec::{u32_at, u64_at};
 use super::slots::BLOCK;
-use crate::env::{Env, Files, LogFile, open_for_check};
 use crate::log::error::OpenError;
 use crate::types::{Level, NodeId, NodeName};
 

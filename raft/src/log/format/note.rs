@@ -4,8 +4,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::BytesMut;
-
-use crate::env::Files;
+use quorumlog_runtime::env::Files;
 
 /// The notes of the master/slave protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

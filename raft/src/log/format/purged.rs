@@ -4,9 +4,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quorumlog_runtime::env::{Files, LogFile};
+
 use super::codec::u64_at;
 use super::slots::SlotFile;
-use crate::env::{Files, LogFile};
 use crate::log::error::OpenError;
 use crate::types::{EntryId, Position};
 

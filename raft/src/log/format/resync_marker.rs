@@ -6,7 +6,8 @@
 
 use std::path::Path;
 
-use crate::env::Files;
+use quorumlog_runtime::env::Files;
+
 use crate::log::error::OpenError;
 
 /// Content of the resync marker file: an explanation for an operator who finds the file.

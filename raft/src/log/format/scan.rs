@@ -5,10 +5,10 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::LogFile;
 
 use super::codec::{Expected, FRAME_BYTES, FrameError, Record, decode, decode_head};
 use super::header::HEADER_BYTES;
-use crate::env::LogFile;
 use crate::types::Position;
 
 /// Size of one file read during a segment scan, in bytes. A longer entry is read in one piece.

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_runtime::env::{Files, Freed, LogFile, is_full};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::header::{HEADER_BYTES, Header};
 use super::table::Table;
-use crate::env::{Files, Freed, LogFile, is_full};
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
 /// File name of the preallocated next segment.

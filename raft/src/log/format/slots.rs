@@ -9,9 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::{Files, LogFile, open_for_check};
 
 use super::codec::{u32_at, u64_at};
-use crate::env::{Files, LogFile, open_for_check};
 
 /// Encoded length of a slot in bytes. The rest of its block is unused.
 pub(crate) const SLOT_BYTES: usize = 64;

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use bincode::Options;
 use bytes::{Bytes, BytesMut};
+use quorumlog_runtime::env::Files;
 
-use crate::env::Files;
 use crate::types::{AppliedMark, Checkpoint, Members};
 
 const MAGIC: &[u8; 8] = b"QLSNAPS\n";

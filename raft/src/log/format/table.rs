@@ -7,10 +7,10 @@ use std::io;
 use std::path::Path;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::Files;
 
 use super::codec::{Record, u32_at, u64_at};
 use super::header::Header;
-use crate::env::Files;
 use crate::types::{EntryId, Position};
 
 const MAGIC: &[u8; 8] = b"QLENTRIS";

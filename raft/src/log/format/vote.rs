@@ -7,11 +7,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quorumlog_runtime::env::{Env, Files, LogFile};
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use super::codec::u64_at;
 use super::slots::SlotFile;
-use crate::env::{Env, Files, LogFile};
 use crate::log::error::OpenError;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, Position};
 
 const MAGIC: u32 = 0x514c_5631;

@@ -5,7 +5,8 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::env::LogFile;
+use quorumlog_runtime::env::LogFile;
+
 use crate::log::error::is_lost;
 use crate::log::format::codec::{Expected, FrameError, Record};
 use crate::log::format::header::Header;

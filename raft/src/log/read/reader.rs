@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_runtime::env::{Freed, LogFile, WriterMode};
 
-use crate::env::{Freed, LogFile, WriterMode};
 use crate::log::error::ReadError;
 use crate::log::format::codec::{Expected, FRAME_BYTES, Kind, decode_members};
 use crate::log::format::scan::{ScanStep, Scanner};

@@ -3,11 +3,11 @@
 use std::io;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_runtime::env::LogFile;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
-use crate::env::LogFile;
 use crate::log::format::codec::{self, Kind};
 use crate::log::format::header::{self, HEADER_BYTES, Header, Mark};
-use crate::sabotage::{self, Sabotage};
 
 /// The bytes that are read after the header. No membership entry is longer.
 const ENTRY_BYTES: u64 = 16 << 10;

@@ -1,6 +1,6 @@
 //! Concurrent reads of many files, so that the disk's latency does not limit a start.
 
-use crate::env::WriterMode;
+use quorumlog_runtime::env::WriterMode;
 
 const THREADS_MAX: usize = 16;
 /// Fewer items are not worth a thread.

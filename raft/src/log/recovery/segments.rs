@@ -4,10 +4,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quorumlog_runtime::env::{Files, LogFile, WriterMode};
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use super::head::{self, Head};
 use super::parallel;
 use super::tail::{Decision, beginning, recover};
-use crate::env::{Files, LogFile, WriterMode};
 use crate::log::error::{OpenError, is_lost};
 use crate::log::format::codec::{FRAME_BYTES, FrameError};
 use crate::log::format::header::{self, HEADER_BYTES, Header, HeaderError, Mark};
@@ -16,7 +18,6 @@ use crate::log::format::scan::{ScanStep, Scanner};
 use crate::log::format::segment::{self, Segment};
 use crate::log::format::table::Table;
 use crate::log::format::vote::VoteFile;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
 /// The segments of a log after recovery.

@@ -6,13 +6,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::env::LogFile;
+use quorumlog_runtime::env::LogFile;
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use crate::log::error::OpenError;
 use crate::log::format::codec::{Expected, FrameError};
 use crate::log::format::header::{HEADER_BYTES, Header, Mark};
 use crate::log::format::scan::{ScanStep, Scanner};
 use crate::log::format::table::Table;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
 /// Reason why the scan of the active segment stopped.

@@ -8,8 +8,8 @@ use std::io;
 use std::path::Path;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::Files;
 
-use crate::env::Files;
 use crate::log::error::is_lost;
 use crate::log::format::header::{self, HEADER_BYTES, Header, HeaderError};
 use crate::log::format::names::{LOG, PURGED, RESYNC_MARKER, VOTE};

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog_runtime::env::LogFile;
 
-use crate::env::LogFile;
 use crate::log::format::codec::{self, Expected, FRAME_BYTES, Kind, Record};
 use crate::log::format::header::{HEADER_BYTES, Header};
 use crate::log::format::scan::{ScanStep, Scanner};

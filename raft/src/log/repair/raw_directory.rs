@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorumlog_runtime::env::{DirLock, Files, LogFile};
 
 use super::gaps::{self, Gap, Survey};
 use super::patch::{Extent, Proven, entry_at};
 use super::replacement::{self, Replacement};
-use crate::env::{DirLock, Files, LogFile};
 use crate::log::boundary::TrimPosition;
 use crate::log::error::OpenError;
 use crate::log::format::codec::{self, Kind, Record, group_tag};

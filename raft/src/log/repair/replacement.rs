@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorumlog_runtime::env::{Files, LogFile};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::gaps::Gap;
-use crate::env::{Files, LogFile};
 use crate::log::boundary::{TrimPosition, starts_segment};
 use crate::log::format::codec::{self, Expected, Record};
 use crate::log::format::header::{HEADER_BYTES, Header};
 use crate::log::format::segment;
-use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
 /// Extension of a segment file that is being built.

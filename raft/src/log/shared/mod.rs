@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+use quorumlog_runtime::env::{Files, Freed, LogFile, WriterMode};
 use tokio::sync::watch;
 
 use self::queue::Queue;
@@ -20,7 +21,6 @@ use super::format::identity::Identity;
 use super::format::segment::Segment;
 use super::options::Options;
 use super::repair::damaged_segments::DamagedSegments;
-use crate::env::{Files, Freed, LogFile, WriterMode};
 use crate::timeline::Timeline;
 use crate::types::{AppliedMark, Checkpoint};
 

@@ -5,7 +5,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::env::LogFile;
+use quorumlog_runtime::env::LogFile;
+
 use crate::log::format::segment::Segment;
 
 /// The number of most recently used files that count as being read.

@@ -9,10 +9,10 @@ use std::pin::Pin;
 
 use futures_util::FutureExt;
 use proptest::prelude::*;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 use tokio::sync::oneshot;
 
 use super::support::*;
-use crate::env::faulty::FaultyFiles;
 use crate::log::format::{header, segment};
 use crate::log::{FlushMode, Log, Options, Vote};
 use crate::types::EntryId;

@@ -1,9 +1,10 @@
 //! Tests of damaged files: which damage is truncated, rejected or rebuilt, and that damaged bytes
 //! are never served.
 
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::env::faulty::FaultyFiles;
+
 use super::support::*;
-use crate::env::Files;
-use crate::env::faulty::FaultyFiles;
 use crate::log::format::names::VOTE;
 use crate::log::{OpenError, ReadError};
 
@@ -254,7 +255,7 @@ async fn a_missing_or_short_segment_is_rejected() {
     let files = three_segments().await;
     for first in [0, 116] {
         let missing = files.fork();
-        crate::env::Files::remove(&missing, &segment_path(first)).expect("removed");
+        quorumlog_runtime::env::Files::remove(&missing, &segment_path(first)).expect("removed");
         let error = open(&missing, 120).err().expect("refused");
         assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
         let short = files.fork();

@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::env::faulty::FaultyFiles;
+
 use super::support::*;
-use crate::env::Files;
-use crate::env::faulty::FaultyFiles;
 use crate::log::{FlushMode, Log, Options};
 
 /// Not a multiple of the block size, so the last appends of a segment are buffered.

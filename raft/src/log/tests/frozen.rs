@@ -2,14 +2,17 @@
 
 use std::path::Path;
 
+use quorumlog_runtime::env::recorded::Samples;
+
 use super::support::{DIR, open, segment_path, three_segments};
-use crate::env::recorded::Samples;
 use crate::history::{self, Summary};
 use crate::log::format::codec::{encode_members, framed};
 use crate::log::format::{generation, header, names, snapshot};
 use crate::log::{AddressList, Note};
-use crate::types::{AppliedMark, Checkpoint, EntryId, Members, Peer, Stamp, Terms};
-use crate::types::{REMOTE_IDS, UNKNOWN_CANDIDATE, first_term_of};
+use crate::types::{
+    AppliedMark, Checkpoint, EntryId, Members, Peer, REMOTE_IDS, Stamp, Terms, UNKNOWN_CANDIDATE,
+    first_term_of,
+};
 
 const BLOCK: usize = 4096;
 

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::env::faulty::FaultyFiles;
+
 use super::support::*;
-use crate::env::Files;
-use crate::env::faulty::FaultyFiles;
 use crate::log::format::codec::{Kind, encode_members};
 use crate::log::format::header::HEADER_BYTES;
 use crate::log::format::names::{NODE_ID, PURGED, VOTE};

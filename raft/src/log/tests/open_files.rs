@@ -4,9 +4,10 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::env::faulty::FaultyFiles;
+
 use super::support::*;
-use crate::env::Files;
-use crate::env::faulty::FaultyFiles;
 use crate::log::{ReadError, inspect};
 use crate::types::EntryId;
 

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorumlog_runtime::env::faulty::{FaultyFiles, Op};
+
 use super::support::*;
-use crate::env::faulty::{FaultyFiles, Op};
 use crate::log::{FlushMode, Log, OpenError, Vote};
 use crate::types::EntryId;
 
@@ -330,7 +331,8 @@ async fn a_log_without_an_identity_is_rejected() {
     let log = open(&files, BIG).expect("opens");
     append_numbered(&log, 0..1, 1).await;
     log.close().await.expect("closes");
-    crate::env::Files::remove(&files, &Path::new(DIR).join("node.id")).expect("removed");
+    quorumlog_runtime::env::Files::remove(&files, &Path::new(DIR).join("node.id"))
+        .expect("removed");
     assert!(matches!(open(&files, BIG), Err(OpenError::IdentityLost(_))));
 }
 
@@ -342,7 +344,7 @@ async fn a_lost_vote_file_is_rejected() {
         .close()
         .await
         .expect("closes");
-    crate::env::Files::remove(&files, &Path::new(DIR).join("vote")).expect("removed");
+    quorumlog_runtime::env::Files::remove(&files, &Path::new(DIR).join("vote")).expect("removed");
     assert!(matches!(open(&files, BIG), Err(OpenError::Vote { .. })));
 }
 

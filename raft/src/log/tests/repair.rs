@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorumlog_runtime::env::faulty::FaultyFiles;
+
 use super::support::*;
-use crate::env::faulty::FaultyFiles;
 use crate::log::format::header::HEADER_BYTES;
 use crate::log::format::names::{NODE_ID, VOTE};
 use crate::log::{Checked, Directory, Extent, OpenError, Patch, Proven, Wanted};
@@ -35,7 +36,7 @@ fn directory(files: &FaultyFiles) -> Directory {
 fn flip(files: &FaultyFiles, path: &Path, range: Range<usize>) {
     let bytes = files.bytes(path).expect("the file");
     let flipped: Vec<u8> = bytes[range.clone()].iter().map(|byte| byte ^ 4).collect();
-    let file = crate::env::Files::open(files, path, false).expect("opens");
+    let file = quorumlog_runtime::env::Files::open(files, path, false).expect("opens");
     file.write_all_at(&[&flipped], range.start as u64)
         .expect("written");
     file.sync_data().expect("synced");

@@ -1,9 +1,10 @@
 //! Tests of recovery after an interrupted segment roll: a segment file that was never written, and
 //! directory entries that are not durable.
 
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::env::faulty::{FaultyFiles, Op};
+
 use super::support::*;
-use crate::env::Files;
-use crate::env::faulty::{FaultyFiles, Op};
 use crate::log::OpenError;
 
 const TWO: u64 = 120;

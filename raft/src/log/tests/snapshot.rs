@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use quorumlog_runtime::env::faulty::FaultyFiles;
+
 use super::support::{DIR, append_all, contents, open, three_segments};
-use crate::env::faulty::FaultyFiles;
 use crate::log::Log;
 use crate::log::format::codec::framed;
 use crate::types::{AppliedMark, Checkpoint, EntryId, Members};

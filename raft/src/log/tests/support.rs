@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorumlog_runtime::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::{Env, WriterMode};
 use tokio::sync::oneshot;
 
-use crate::env::faulty::FaultyFiles;
-use crate::env::{Env, WriterMode};
 use crate::log::format::codec::{Kind, Record};
 use crate::log::{FlushMode, Log, NewEntry, OpenError, Options, Vote};
 use crate::types::EntryId;

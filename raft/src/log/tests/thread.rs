@@ -4,9 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_runtime::env::Env;
+use quorumlog_runtime::env::faulty::FaultyFiles;
+
 use super::support::*;
-use crate::env::Env;
-use crate::env::faulty::FaultyFiles;
 use crate::log::{FlushMode, Log, Options};
 use crate::types::EntryId;
 

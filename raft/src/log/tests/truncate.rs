@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use quorumlog_runtime::env::faulty::{FaultyFiles, Op};
+
 use super::support::*;
-use crate::env::faulty::{FaultyFiles, Op};
 use crate::log::format::codec::Kind;
 use crate::log::format::header::HEADER_BYTES;
 

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
+use quorumlog_runtime::env::LogFile;
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use super::direct::DirectAppender;
-use crate::env::LogFile;
 use crate::log::format::header::{self, Mark};
 use crate::log::format::segment::Segment;
 use crate::log::shared::Shared;
 use crate::log::zeroing::Zeroing;
-use crate::sabotage::{self, Sabotage};
 use crate::timeline::Work;
 use crate::types::{EntryId, Position};
 

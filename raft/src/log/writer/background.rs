@@ -2,9 +2,10 @@
 
 use std::io;
 
+use quorumlog_runtime::env::WriterMode;
+
 use super::Writer;
 use super::active::Syncing;
-use crate::env::WriterMode;
 
 /// Number of unsynced bytes that triggers an fsync before the timer does. This bounds the fsync at
 /// a segment roll, which blocks all appends.

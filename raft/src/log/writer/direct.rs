@@ -13,9 +13,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-
-use crate::env::{DIRECT_BLOCK, LogFile};
-use crate::sabotage::{self, Sabotage};
+use quorumlog_runtime::env::{DIRECT_BLOCK, LogFile};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 const BLOCK: u64 = DIRECT_BLOCK as u64;
 /// The size of the largest single write, in bytes.

@@ -18,6 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
+use quorumlog_runtime::env::{DirLock, LogFile};
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use self::active::{Active, Syncing};
 use self::direct::DirectAppender;
 use super::format::codec::{FRAME_BYTES, Record, encode_frame};
@@ -28,8 +31,6 @@ use super::format::vote::VoteFile;
 use super::options::FlushMode;
 use super::shared::Shared;
 use super::shared::queue::{Done, Job};
-use crate::env::{DirLock, LogFile};
-use crate::sabotage::{self, Sabotage};
 use crate::timeline::Milestone;
 use crate::types::{EntryId, Position};
 

@@ -4,8 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 
+use quorumlog_runtime::env::WriterMode;
+
 use super::Writer;
-use crate::env::WriterMode;
 use crate::log::format::names::PURGED;
 use crate::log::format::purged::Purged;
 use crate::log::format::segment::{self, Segment};

@@ -4,9 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorumlog_runtime::env::{LogFile, WriterMode, is_full};
+
 use super::active::Active;
 use super::{Writer, wait};
-use crate::env::{LogFile, WriterMode, is_full};
 use crate::log::format::header::Mark;
 use crate::log::format::segment::{self, Segment};
 use crate::log::shared::Shared;

@@ -4,8 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_runtime::env::{Clock, WriterMode};
+
 use super::{GROUP_BYTES, Writer};
-use crate::env::{Clock, WriterMode};
 use crate::log::options::FlushMode;
 use crate::log::shared::Shared;
 

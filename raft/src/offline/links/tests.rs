@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::time::SystemTime;
 
+use quorumlog_runtime::env::{Env, WriterMode};
 use tempfile::TempDir;
 
 use super::*;
-use crate::env::{Env, WriterMode};
 use crate::group::RaftConfig;
 use crate::log::format::header::HEADER_BYTES;
 use crate::log::tests::support::{append_all, options, vote_in};

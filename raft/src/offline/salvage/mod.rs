@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorumlog_runtime::env::{DirLock, Env, Files};
 
 use self::runs::Run;
 use self::source::Source;
@@ -16,7 +17,6 @@ use super::damaged::read_leniently;
 use super::error::OfflineError;
 use super::recovery::members_of;
 use super::survey::{addresses_in, check_peers, lacks_voters, recorded_voters};
-use crate::env::{DirLock, Env, Files};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{FRAME_BYTES, Kind, decode_members, group_tag};
 use crate::log::format::header::HEADER_BYTES;

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorumlog_runtime::env::Files;
 
 use super::runs::{Fingerprint, Run};
-use crate::env::Files;
 use crate::history::{self, Summary};
 use crate::log::format::codec::{
     FrameError, Kind, Record, decode, decode_head, decode_members, group_tag,

@@ -3,9 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use quorumlog_runtime::env::DEAD_AFTER;
 use tokio::time::Instant;
-
-use crate::env::DEAD_AFTER;
 
 /// The activity of the replication to a peer.
 #[derive(Clone, Copy, Debug, Default)]

@@ -18,6 +18,8 @@ use std::time::Duration;
 use futures_util::stream::Peekable;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::errors::RPCError;
+use quorumlog_runtime::env::DEAD_AFTER;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::mpsc::OwnedPermit;
 use tokio::time::Instant;
 
@@ -26,11 +28,9 @@ use super::conn::{Answer, Conn, RequestError, accepted, unreachable};
 use super::lease_grant::LeaseGrant;
 use super::link::Link;
 use super::window::{SAMPLE_BYTES_MIN, Window};
-use crate::env::DEAD_AFTER;
 use crate::peer::wire::codec;
 use crate::peer::wire::frame::{Frame, Kind, OutFrame};
 use crate::peer::wire::writer::{APPEND_FRAMES, Outgoing};
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{
     AppendEntriesRequest, LogEntry, RaftLogId, StreamAppendResult, TypeConfig,
 };

@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
+use quorumlog_runtime::env::DEAD_AFTER;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fair_share::{self, NEAR_BYTES};
 use super::link::Link;
 use super::links::Links;
 use super::pace::{Pace, RATE_INITIAL, Sample};
-use crate::env::DEAD_AFTER;
 use crate::log::Log;
 use crate::log::format::snapshot;
 use crate::peer::wire::codec::{self, SnapshotPart};
 use crate::peer::wire::frame::Kind;
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::AppendEntriesRequest;
 use crate::types::{AppliedMark, EntryId, NodeId, Position, is_remote};
 

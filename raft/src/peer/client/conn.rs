@@ -10,19 +10,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::errors::{RPCError, Unreachable};
 use parking_lot::Mutex;
+use quorumlog_runtime::env::PeerStream;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::env::PeerStream;
 use crate::history::History;
 use crate::peer::wire::frame::{Frame, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
 use crate::peer::wire::handshake::Welcome;
 use crate::peer::wire::writer::{
     FrameLanes, HARD_IDLE_TIMEOUT, Outgoing, Progress, Ticket, lanes, write_frames,
 };
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::TypeConfig;
 
 /// A ping is sent when nothing has been received for this long, or nothing has been sent for twice

@@ -7,10 +7,11 @@
 
 use std::time::Duration;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use super::link::Link;
 use super::links::Links;
 use super::pace::QUEUEING_MAX;
-use crate::sabotage::{self, Sabotage};
 use crate::types::is_remote;
 
 /// A replica may trail by this many bytes, or by what it receives in this time.

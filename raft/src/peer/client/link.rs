@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
+use quorumlog_runtime::env::Net;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::{Mutex, Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -23,7 +25,6 @@ use super::activity::{Activity, Heartbeat, Recipient};
 use super::conn::{Conn, RequestError};
 use super::lease_grant::{LatestGrant, LeaseGrant};
 use super::matched::Matched;
-use crate::env::Net;
 use crate::log::Wanted;
 use crate::peer::roll_call::watch_exit;
 use crate::peer::wire::codec;
@@ -31,7 +32,6 @@ use crate::peer::wire::frame::{Frame, Kind};
 use crate::peer::wire::handshake::{self, HandshakeError, Identity};
 use crate::peer::wire::peer_status::{PeerStatus, Report};
 use crate::peer::wire::writer::Ticket;
-use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{AppendEntriesRequest, StreamAppendResult, VoteRequest, VoteResponse};
 use crate::types::{EntryId, NodeId, NodeName, Position};
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use parking_lot::RwLock;
+use quorumlog_runtime::env::Net;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 
 use super::link::Link;
-use crate::env::Net;
 use crate::history::History;
 use crate::peer::wire::handshake::Identity;
-use crate::sabotage::{self, Sabotage};
 use crate::types::NodeId;
 
 /// Shared table of links by node id. Cheap to clone.

@@ -10,8 +10,9 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable}
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendError, ConflictHint, SnapshotResponse, StreamAppendError};
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
-
 use openraft::vote::{RaftLeaderId, RaftVote as _};
+use quorumlog_runtime::env::DEAD_AFTER;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
 use super::append_stream;
@@ -20,10 +21,8 @@ use super::conn::{RequestError, unreachable};
 use super::lease_grant::LeaseGrant;
 use super::link::Link;
 use super::links::Links;
-use crate::env::DEAD_AFTER;
 use crate::peer::wire::codec::{self, CodecError};
 use crate::peer::wire::frame::Kind;
-use crate::sabotage::{self, Sabotage};
 use crate::storage::SnapshotData;
 use crate::storage::entry::{
     AppendEntriesRequest, AppendResult, RaftLogId, RaftVote, StreamAppendResult,

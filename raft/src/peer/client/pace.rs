@@ -8,9 +8,8 @@
 
 use std::time::Duration;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
-
-use crate::sabotage::{self, Sabotage};
 
 /// The initial rate. Slow commits alone lower the rate no further, because they can have other
 /// causes, such as distant voters.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 /// The bounds of the window in bytes. The minimum is also the initial size.
 const BYTES_MIN: usize = 256 << 10;

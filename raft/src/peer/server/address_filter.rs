@@ -12,9 +12,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ipnet::IpNet;
 use parking_lot::{Mutex, RwLock};
+use quorumlog_runtime::env::Net;
 use tokio::time::{Instant, timeout};
-
-use crate::env::Net;
 
 /// Minimum time between two rounds of DNS lookups, so that unknown callers cannot flood DNS.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,13 +115,14 @@ fn literal_ip(address: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use std::io;
-    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::Ordering::SeqCst;
 
     use futures_util::future::BoxFuture;
+    use quorumlog_runtime::env::{PeerListener, PeerStream};
     use tokio::time::sleep;
 
     use super::*;
-    use crate::env::{PeerListener, PeerStream};
 
     /// Resolves every name to `answer`, or fails if there is none.
     #[derive(Default)]

@@ -12,9 +12,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
-use crate::sabotage::{self, Sabotage};
 use crate::types::NodeId;
 
 /// The time after the first call in which a packet of a previous process can still arrive.

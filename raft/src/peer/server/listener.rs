@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_runtime::env::{PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
@@ -16,7 +17,6 @@ use super::address_filter::AddressFilter;
 use super::copies::{Copies, Original, Process};
 use super::inbound::Inbound;
 use super::session;
-use crate::env::{PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
 use crate::peer::client::links::Links;
 use crate::peer::roll_call;
 use crate::peer::wire::handshake::{self, Hello, Identity};

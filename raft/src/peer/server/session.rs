@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
+use quorumlog_runtime::begin;
+use quorumlog_runtime::env::PeerStream;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::inbound::{Inbound, InboundError, Response, Responses};
-use crate::begin::begin;
 use crate::checksum::Checksummed;
-use crate::env::PeerStream;
 use crate::history::{Forked, History, Summary};
 use crate::peer::client::link::CALLS_PER_LINK;
 use crate::peer::wire::codec::{self, CodecError};

@@ -6,10 +6,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::checksum::Checksummed;
-use crate::sabotage::{self, Sabotage};
 
 /// Maximum value of a frame's length field, in bytes. It fits an append request (1 MiB of entries
 /// plus one entry of up to 18 MiB) and a call that carries a client frame of up to 16 MiB.

@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use bincode::Options;
 use bytes::{BufMut, Bytes};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
@@ -40,7 +41,6 @@ use super::frame::{
 use super::group_name::GroupName;
 use crate::history::{Forked, History, Summary};
 use crate::log::{base_name, is_rehearsal, supersedes};
-use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, NodeName};
 
 /// Timeout for the whole handshake, on both sides.

@@ -7,12 +7,12 @@ use openraft::Membership;
 use openraft::entry::EntryPayload;
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
+use quorumlog_runtime::env::recorded::Samples;
 
 use super::codec::{self, SnapshotPart};
 use super::frame::{Kind, OutFrame};
 use super::handshake::{self, Hello, Identity};
 use super::peer_status::{ConfigChecksum, Contacts, PeerStatus, Report};
-use crate::env::recorded::Samples;
 use crate::history::Summary;
 use crate::log::Wanted;
 use crate::storage::entry::{

@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use quorumlog_runtime::env::DEAD_AFTER;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::frame::OutFrame;
 use super::handshake::history_frame;
-use crate::env::DEAD_AFTER;
 use crate::history::Summary;
 
 /// Capacity in frames of a connection's queue for control frames. The next two constants apply to

@@ -7,8 +7,8 @@
 use std::fs;
 use std::time::Duration;
 
-use quorumlog_raft::env::seeded_tokio;
 use quorumlog_raft::{NodeId, RaftConfig, WriteKind};
+use quorumlog_runtime::env::seeded_tokio;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

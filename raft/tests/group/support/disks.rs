@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorumlog_raft::env::{DirLock, Files, LogFile};
+use quorumlog_runtime::env::{DirLock, Files, LogFile};
 
 /// The settings of a node's disk.
 pub struct Disk {

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quorumlog_raft::env::Env;
-use quorumlog_raft::env::memory::MemoryNet;
 use quorumlog_raft::group::{FlushMode, Timers};
 use quorumlog_raft::{
     AppliedMark, Checkpoint, Committed, EntryId, Group, Level, NodeId, PeerService, Proposal,
     ProposeError, RaftConfig, Role, StateMachine, WriteKind,
 };
+use quorumlog_runtime::env::Env;
+use quorumlog_runtime::env::memory::MemoryNet;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 

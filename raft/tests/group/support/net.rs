@@ -10,8 +10,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorumlog_raft::env::{Net, PeerListener, PeerStream};
 use quorumlog_raft::{NodeId, is_remote};
+use quorumlog_runtime::env::{Net, PeerListener, PeerStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, duplex, split};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use quorumlog_protocol::access::{Credentials, signature};
 use quorumlog_protocol::frame::{Frame, encode_request};
 use quorumlog_protocol::header::FLAG_ONEWAY;
-use quorumlog_raft::env::{Net, PeerStream};
+use quorumlog_runtime::env::{Net, PeerStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::timeout;

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use quorumlog_protocol::remarks::RemarkCause;
-use quorumlog_raft::env::HANDSHAKE_FAILED;
+use quorumlog_runtime::env::HANDSHAKE_FAILED;
 
 /// The reason why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::{Frame, Reply};
-use quorumlog_raft::env::Net;
-use quorumlog_raft::env::memory::MemoryNet;
+use quorumlog_runtime::env::Net;
+use quorumlog_runtime::env::memory::MemoryNet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorumlog_raft::env;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::env;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{ClockState, Deadline, Store};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;

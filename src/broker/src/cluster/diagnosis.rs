@@ -5,8 +5,8 @@
 //! Responses, metrics, alerts and the console all derive their cause from the result.
 
 use quorumlog_api::Refusal;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Group, Refusal as LogRefusal, WriteKind};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
 /// The state of the group when a request ends, as one node knows it.

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorumlog_api::limits::SEND_WAIT_MAX;
 use quorumlog_api::{Refusal, RequestKind, Responder};
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 
 use self::reads::ReplyTo;
 use self::sender::Sender;

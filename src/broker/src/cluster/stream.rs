@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use quorumlog_api::limits::Permit;
 use quorumlog_api::{ClientRequest, Outcome, Refusal, RequestKind, Responder};
-use quorumlog_raft::sabotage::{self, Sabotage};
-use quorumlog_raft::timing::TimedMutex;
+use quorumlog_runtime::sabotage::{self, Sabotage};
+use quorumlog_runtime::timing::TimedMutex;
 use quorumlog_store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;

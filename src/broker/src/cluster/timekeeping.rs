@@ -16,8 +16,8 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use quorumlog_api::REPLY_WITHIN;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, Role, is_remote};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::Command;
 use tokio::time::Instant;
 

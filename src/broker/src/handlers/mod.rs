@@ -25,16 +25,15 @@ use futures_util::future::BoxFuture;
 use quorumlog_api::{ClientRequest, ClientResponse, RequestKind};
 use quorumlog_config::Config;
 use quorumlog_raft::Group;
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 use quorumlog_store::Store;
 
 pub(crate) use self::admin::controller_metadata;
 pub(crate) use self::admin::groups::requested_group;
 pub(crate) use self::admin::ha::{IDENTIFY, exchange};
-pub(crate) use self::context::system_properties::{check_reserve, missing_feature};
-
 use self::context::Context;
 use self::context::long_poll::LongPolls;
+pub(crate) use self::context::system_properties::{check_reserve, missing_feature};
 use self::naming::NameServer;
 pub use self::node::Node;
 use crate::cluster::endpoint::{Endpoint, Endpoints};

@@ -29,20 +29,18 @@ mod unplaced;
 use std::path::PathBuf;
 
 use quorumlog_config::Config;
-use quorumlog_raft::env::Env;
+use quorumlog_runtime::env::Env;
 
 pub use self::attributes::DroppedAttributes;
-pub use self::catalog::is_internal;
-pub use self::catalog::{Catalog, is_built_in};
+pub use self::catalog::{Catalog, is_built_in, is_internal};
+use self::convert::Conversion;
 pub use self::error::{Findings, ImportError};
 pub use self::pending::pops::is_checkpoint;
+use self::queues::Queues;
 pub use self::report::{Progress, QueueReport, RecordCounts, Report};
+use self::source::Source;
 pub use self::source::conf::BrokerConf;
 pub use self::source::features::BY_KEY;
-
-use self::convert::Conversion;
-use self::queues::Queues;
-use self::source::Source;
 use self::target::{Discard, Sink, Target};
 
 /// The parameters of an import.

@@ -5,9 +5,9 @@
 
 use quorumlog_config::{BrokerRole, Config, MembershipConfig};
 use quorumlog_protocol::message::NewRecord;
-use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::NewLog;
 use quorumlog_raft::{RaftConfig, StateMachine};
+use quorumlog_runtime::env::Env;
 use quorumlog_store::format::entry::decode_outcomes;
 use quorumlog_store::space::{BYTES_PER_MESSAGE, Demand};
 use quorumlog_store::{

@@ -15,7 +15,7 @@ use quorumlog_api::{Listener, Principal};
 use quorumlog_config::Config;
 use quorumlog_protocol::codes::request::CONTROLLER_GET_METADATA_INFO;
 use quorumlog_protocol::frame::{Frame, Reply};
-use quorumlog_raft::env::{Env, Net, PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
+use quorumlog_runtime::env::{Env, Net, PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::oneshot;
 

@@ -25,11 +25,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog_config::{CONTROLLERS_FILE, Config, assign_voters, controller_voters};
-use quorumlog_raft::env::Env;
 use quorumlog_raft::log::{
     base_name, forget_identity, identity_in, is_blank, is_rehearsal, supersedes,
 };
 use quorumlog_raft::{Group, NodeId, NodeName, RollCallAnswer, roll_call};
+use quorumlog_runtime::env::Env;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -222,8 +222,8 @@ pub(super) async fn follow(config: Config, group: Group, conflict: Arc<Notify>) 
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_raft::env::faulty::FaultyFiles;
-    use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_runtime::env::faulty::FaultyFiles;
+    use quorumlog_runtime::env::recorded::Samples;
     use quorumlog_store::read_file;
 
     use super::*;

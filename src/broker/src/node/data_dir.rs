@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use quorumlog_raft::env::{Files, is_full};
+use quorumlog_runtime::env::{Files, is_full};
 use quorumlog_store::{read_file, replace_file};
 
 use super::error::StartError;
@@ -80,8 +80,8 @@ fn write_error(path: &Path) -> impl FnOnce(io::Error) -> StartError {
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_raft::env::Env;
-    use quorumlog_raft::env::faulty::FaultyFiles;
+    use quorumlog_runtime::env::Env;
+    use quorumlog_runtime::env::faulty::FaultyFiles;
 
     use super::*;
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use quorumlog_api::Listener;
 use quorumlog_config::Config;
-use quorumlog_raft::env::Ports;
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::env::Ports;
+use quorumlog_runtime::tasks::Tasks;
 use tokio::sync::watch;
 
 use super::error::StartError;

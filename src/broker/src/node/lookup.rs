@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorumlog_config::Config;
 use quorumlog_protocol::codes::request as code;
-use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{Process, Registered, Roster, RosterSource};
+use quorumlog_runtime::env::Env;
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -181,7 +181,7 @@ mod tests {
     use std::io;
 
     use futures_util::future::BoxFuture;
-    use quorumlog_raft::env::{Net, PeerListener, PeerStream};
+    use quorumlog_runtime::env::{Net, PeerListener, PeerStream};
 
     use super::*;
 

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use quorumlog_config::Config;
 use quorumlog_protocol::codes::request as code;
-use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{Process, Roster};
 use quorumlog_raft::{Group, NodeId, Role};
+use quorumlog_runtime::env::Env;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::error::StartError;

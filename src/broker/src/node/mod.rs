@@ -35,10 +35,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorumlog_config::Config;
-use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{OnFatal, StartRole, exit_process};
-use quorumlog_raft::tasks::Tasks;
 use quorumlog_raft::{Group, Level, LogReader, RaftConfig, StateMachine};
+use quorumlog_runtime::env::Env;
+use quorumlog_runtime::tasks::Tasks;
 use quorumlog_store::{Machine, Store};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;

@@ -54,7 +54,7 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_runtime::env::recorded::Samples;
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::Role;
-use quorumlog_raft::tasks::Spawner;
+use quorumlog_runtime::tasks::Spawner;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

@@ -19,11 +19,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_config::{BrokerRole, Config, Copies, MembershipConfig, controller_voters};
-use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::group::{MasterClaim, StartRole};
 use quorumlog_raft::log::identity_in;
-use quorumlog_raft::tasks::Tasks;
 use quorumlog_raft::{Group, is_remote};
+use quorumlog_runtime::env::{Env, Files};
+use quorumlog_runtime::tasks::Tasks;
 
 use super::data_dir::{exists, read_text, remove, write_text};
 use super::error::StartError;

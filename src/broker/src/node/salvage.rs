@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use quorumlog_config::{BrokerRole, Config, MembershipConfig};
-use quorumlog_raft::env::Env;
 use quorumlog_raft::log::base_name;
 use quorumlog_raft::offline::{DamagedLog, NewLog, OfflineError};
+use quorumlog_runtime::env::Env;
 use quorumlog_store::salvage::{Plan, Report, RewriteStep, SalvageError};
 use quorumlog_store::space::{BYTES_PER_MESSAGE, Demand};
 

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog_config::{Config, check_address};
-use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::log::{AddressList, Identity};
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Group, NodeName, roll_call};
+use quorumlog_runtime::env::{Env, Files};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use futures_util::FutureExt;
 use quorumlog_api::limits::{Admission, LogRateLimit};
 use quorumlog_api::{Principal, next_id};
-use quorumlog_raft::env::ClientSocket;
+use quorumlog_runtime::env::ClientSocket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::{Instant, timeout_at};
 

@@ -11,7 +11,7 @@ use quorumlog_api::limits::{Admission, ClaimedIdentity, LogRateLimit, machine_me
 use quorumlog_api::{Listener, RequestKind};
 use quorumlog_config::LimitsConfig;
 use quorumlog_protocol::frame::Frame;
-use quorumlog_raft::env::{self, ClientListener, ClientSocket, Ports};
+use quorumlog_runtime::env::{self, ClientListener, ClientSocket, Ports};
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{Resource, getrlimit};
 use tokio::task::{JoinSet, yield_now};
@@ -23,8 +23,7 @@ use super::remoting::connection::run_connection;
 use super::remoting::read::Handler;
 use super::remoting::{Arrival, claim, dispatch};
 use crate::cluster::router::Router;
-use crate::handlers::Node;
-use crate::handlers::connection_closed;
+use crate::handlers::{Node, connection_closed};
 
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of file descriptors that clients may not use. A quarter of the process limit

@@ -10,15 +10,14 @@ use quorumlog_api::limits::Limits;
 use quorumlog_api::{Listener, Login, Outcome, RequestKind};
 use quorumlog_config::NameServerConfig;
 use quorumlog_protocol::frame::{Frame, Reply};
-use quorumlog_raft::env::ClientListener;
+use quorumlog_runtime::env::ClientListener;
 use tokio::time::Instant;
 
 use super::audit::{self, AdminRequest};
 use super::gateway::Gateway;
 use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
-use super::remoting::read;
-use super::remoting::{Arrival, Encoder, FrameOrigin};
+use super::remoting::{Arrival, Encoder, FrameOrigin, read};
 use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::{Audience, Endpoints, Handler, Prepared};
 use crate::cluster::request::Request;

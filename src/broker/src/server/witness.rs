@@ -9,8 +9,8 @@ use quorumlog_api::limits::ClaimedIdentity;
 use quorumlog_api::{Cause, ClientResponse, Principal};
 use quorumlog_protocol::codes::request::GET_BROKER_RUNTIME_INFO;
 use quorumlog_protocol::frame::{Frame, Reply};
-use quorumlog_raft::env::ClientListener;
-use quorumlog_raft::tasks::Spawner;
+use quorumlog_runtime::env::ClientListener;
+use quorumlog_runtime::tasks::Spawner;
 
 use super::gateway::Gateway;
 use super::listener::serve_with;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::RwLock;
 use quorumlog_config::{SecurityConfig, ServerTlsConfig, TlsMode};
-use quorumlog_raft::env::PeerStream;
+use quorumlog_runtime::env::PeerStream;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;

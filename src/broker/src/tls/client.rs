@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorumlog_config::ClientTlsConfig;
-use quorumlog_raft::env::PeerStream;
+use quorumlog_runtime::env::PeerStream;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};

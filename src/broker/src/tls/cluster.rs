@@ -215,7 +215,7 @@ impl ClientCertVerifier for KnownKeys {
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_runtime::env::recorded::Samples;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use quorumlog_api::limits::LogRateLimit;
 use quorumlog_config::SecurityConfig;
-use quorumlog_raft::env::{HANDSHAKE_FAILED, Net, PeerListener, PeerStream, Trust};
+use quorumlog_runtime::env::{HANDSHAKE_FAILED, Net, PeerListener, PeerStream, Trust};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 

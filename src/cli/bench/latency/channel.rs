@@ -13,7 +13,7 @@ use hyper::{HeaderMap, Request};
 use prost::Message;
 use quorumlog_protocol::access::{Credentials, signature};
 use quorumlog_protocol::grpc::PATH_PREFIX;
-use quorumlog_raft::env::PeerStream;
+use quorumlog_runtime::env::PeerStream;
 use tokio::task::JoinSet;
 
 use crate::client::Identity;

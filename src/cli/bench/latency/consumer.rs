@@ -12,7 +12,7 @@ use quorumlog_protocol::codes::{request, response};
 use quorumlog_protocol::frame::Frame;
 use quorumlog_protocol::header::Ext;
 use quorumlog_protocol::message::{Record, property, records};
-use quorumlog_raft::env::PeerStream;
+use quorumlog_runtime::env::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::ledger::Shared;

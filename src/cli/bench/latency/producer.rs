@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Instant;
 
-use quorumlog_raft::env::PeerStream;
+use quorumlog_runtime::env::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 use super::ledger::Shared;

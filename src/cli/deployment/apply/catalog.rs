@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use indicatif::HumanBytes;
 use quorumlog_config::Config;
-use quorumlog_raft::env::Space;
 use quorumlog_raft::log::{base_name, supersedes};
+use quorumlog_runtime::env::Space;
 use quorumlog_store::space::{Demand, SpaceError};
 
 use super::error::{ApplyError, RestoreError};

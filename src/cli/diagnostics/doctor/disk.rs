@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorumlog_broker::node::data_dir::holds_rocketmq;
 use quorumlog_config::Config;
-use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::is_unrecovered;
+use quorumlog_runtime::env::Env;
 
 use super::finding::{Finding, Level};
 use crate::bench;

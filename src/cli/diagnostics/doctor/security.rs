@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use quorumlog_broker::tls::{Acceptor, SecureNet, certificate_covers, certificate_expiry};
 use quorumlog_config::{Config, TlsMode, password_files};
-use quorumlog_raft::env::{Env, HANDSHAKE_FAILED};
+use quorumlog_runtime::env::{Env, HANDSHAKE_FAILED};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 use quorumlog_broker::node::{self, StartOptions};
 use quorumlog_config::Config;
 use quorumlog_protocol::message::{NewRecord, property, push_property};
+use quorumlog_runtime::env::{Env, WriterMode, seeded_tokio};
 use quorumlog_store::{Command, Deduplication, EntryBuilder, TopicConfig, WriteOutcome};
+use tokio::sync::oneshot;
 
 use super::*;
-use quorumlog_raft::env::{Env, WriterMode, seeded_tokio};
-use tokio::sync::oneshot;
 
 fn topic(name: &str) -> TopicConfig {
     TopicConfig {

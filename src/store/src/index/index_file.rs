@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorumlog_raft::Position;
-use quorumlog_raft::env::LogFile;
+use quorumlog_runtime::env::LogFile;
 
 use super::key_item::{KeyItem, WantedKeys};
 use super::queue_item::{IndexEntry, IndexRange, QueueKey, TimerItem};

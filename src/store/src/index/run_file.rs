@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 use quorumlog_raft::Position;
-use quorumlog_raft::env::LogFile;
+use quorumlog_runtime::env::LogFile;
 
 use super::index_file::{BLOCK, CRC_BYTES, Source, Table, Value, block_crc, damaged};
 
@@ -247,8 +247,8 @@ impl RunWriter {
 mod tests {
     use std::path::Path;
 
-    use quorumlog_raft::env::Files;
-    use quorumlog_raft::env::faulty::FaultyFiles;
+    use quorumlog_runtime::env::Files;
+    use quorumlog_runtime::env::faulty::FaultyFiles;
 
     use super::*;
 

@@ -14,9 +14,9 @@ use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, Bytes};
-use quorumlog_raft::env::Files;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{AppliedMark, Checkpoint, Level, Position};
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
 use super::dedup_keys;

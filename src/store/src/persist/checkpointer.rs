@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorumlog_raft::Position;
-use quorumlog_raft::env::WriterMode;
 use quorumlog_raft::timeline::Work;
+use quorumlog_runtime::env::WriterMode;
 
 use super::checkpoint;
 use super::files::keep_only;

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorumlog_raft::Position;
-use quorumlog_raft::env::Files;
+use quorumlog_runtime::env::Files;
 
 use super::files::{read_file, replace_file};
 use crate::state::dedup::{EncodedSlot, position_of};

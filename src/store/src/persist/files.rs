@@ -5,7 +5,7 @@ use std::ops::RangeBounds;
 use std::path::Path;
 
 use bytes::BytesMut;
-use quorumlog_raft::env::Files;
+use quorumlog_runtime::env::Files;
 
 /// Suffix of a file that is being written. Such a file may be removed after a restart.
 pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorumlog_raft::Position;
-use quorumlog_raft::env::Files;
+use quorumlog_runtime::env::Files;
 
 use super::checkpoint;
 use super::files::keep_only;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLockReadGuard, RwLockWriteGuard};
 use quorumlog_api::limits::Pacer;
 use quorumlog_protocol::access::Users;
-use quorumlog_raft::env::{Env, Files, WriterMode};
-use quorumlog_raft::timing::TimeCounter;
+use quorumlog_runtime::env::{Env, Files, WriterMode};
+use quorumlog_runtime::timing::TimeCounter;
 use tokio::sync::watch;
 
 use super::cold_reads::ColdReads;

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
-use quorumlog_raft::timing::TimeCounter;
+use quorumlog_runtime::timing::TimeCounter;
 
 thread_local! {
     /// The addresses of the locks that this thread holds. The simulation runs several stores on

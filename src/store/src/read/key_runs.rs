@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 
 use quorumlog_raft::Position;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::Store;

@@ -32,7 +32,7 @@ use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::message::{self, Record};
 use quorumlog_protocol::sql::Sql;
 use quorumlog_raft::Position;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use self::locate::Located;
 use super::format::entry::RECORD_PREFIX_BYTES;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorumlog_protocol::names::TIMER_TOPIC;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use crate::format::pending::{PendingMessage, TimerKind};
 use crate::index::queue_item::TimerItem;

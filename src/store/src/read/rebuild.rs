@@ -7,18 +7,17 @@ use std::io;
 use std::path::Path;
 
 use parking_lot::MutexGuard;
-use quorumlog_raft::env::Files;
 use quorumlog_raft::log::ScannedEntry;
 use quorumlog_raft::offline::{OnProgress, Progress};
 use quorumlog_raft::{AppliedMark, Checkpoint, LogReader, Position};
+use quorumlog_runtime::env::Files;
 
 use crate::StoreError;
 use crate::index::index_file::{self, IndexFile, Source};
 use crate::index::sealed::Sealed;
 use crate::persist::files::replace_file;
-use crate::persist::restore;
 use crate::persist::shared::Shared;
-use crate::persist::{checkpoint, dedup_keys};
+use crate::persist::{checkpoint, dedup_keys, restore};
 use crate::state::State;
 use crate::state::apply::EntryContext;
 use crate::state::dedup::EncodedSlot;

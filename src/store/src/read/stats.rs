@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use quorumlog_protocol::message::Record;
 use quorumlog_protocol::names::is_pending_topic;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use crate::format::command::RequestMode;
 use crate::index::index_file::IndexFile;

@@ -11,7 +11,7 @@ use std::ops::Range;
 use quorumlog_protocol::attributes::{KEEP_UNREAD, topic_list};
 use quorumlog_protocol::names::{pop_retry_topic, retry_owner, retry_topic};
 use quorumlog_raft::Position;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use crate::index::index_file::{IndexFile, partition_point};
 use crate::index::queue_item::QueueKey;

@@ -9,9 +9,9 @@ use quorumlog_protocol::names::{
     retry_topic,
 };
 use quorumlog_protocol::permission::PERM_READ_WRITE;
-use quorumlog_raft::env::Files;
 use quorumlog_raft::offline::{DamagedLog, IntactEntry};
 use quorumlog_raft::{EntryId, Position};
+use quorumlog_runtime::env::Files;
 use roaring::RoaringTreemap;
 
 use super::report::{Hole, Report, SalvageError};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use quorumlog_protocol::access::{Change, UserFields};
 use quorumlog_protocol::message::NewRecord;
 use quorumlog_protocol::names::{QUEUES_MAX, is_pending_topic};
-use quorumlog_raft::env::Env;
 use quorumlog_raft::offline::DamagedLog;
+use quorumlog_runtime::env::Env;
 
 use super::replay::{Message, Replay, Visit};
 use super::report::{Report, SalvageError};

@@ -11,7 +11,7 @@ use quorumlog_protocol::names::{
 };
 use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::Position;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use smallvec::SmallVec;
 
 use super::counts::Kind;

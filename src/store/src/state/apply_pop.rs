@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use quorumlog_protocol::names::{pop_retry_origin, pop_retry_topic};
 use quorumlog_raft::Position;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::State;
 use super::popped::{Available, Popped};

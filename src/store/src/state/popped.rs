@@ -16,7 +16,7 @@ pub(crate) mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
 use crate::format::pop::{EVICTED, Pop, PopSelection};

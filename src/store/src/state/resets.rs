@@ -2,7 +2,7 @@
 //! new offset. Commits are ignored meanwhile, because they refer to the consumer's old offset.
 
 use quorumlog_raft::Position;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::State;
 use crate::format::command::{Command, CommandOutcome, QueueId};

@@ -33,7 +33,7 @@ pub(crate) mod replacements;
 use std::collections::{BTreeMap, VecDeque};
 
 use quorumlog_raft::NodeId;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
 use crate::clock::ClockState;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorumlog_protocol::message::Record;
 use quorumlog_protocol::names::SCHEDULE_TOPIC;
-use quorumlog_raft::env::Files;
+use quorumlog_runtime::env::Files;
 
 use super::key::{find, find_key, query};
 use super::world::{HOST, Message, Node, stored};

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorumlog_raft::StateMachine;
-use quorumlog_raft::env::Files;
+use quorumlog_runtime::env::Files;
 
 use super::world::{Message, Node, stored, topic};
 use crate::index::index_file::{IndexFile, Source};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorumlog_raft::env::recorded::Samples;
+use quorumlog_runtime::env::recorded::Samples;
 
 use super::world::{Node, topic};
 use crate::persist::route_cache::RouteCache;

@@ -142,7 +142,7 @@ fn damage_and_restart(node: Node, restart: &Restart) -> Node {
                 let length = node.file_bytes(path).len();
                 node.flip_bit(path, byte.index(length));
             }
-            None => quorumlog_raft::env::Files::remove(&*node.files, path).unwrap(),
+            None => quorumlog_runtime::env::Files::remove(&*node.files, path).unwrap(),
         }
     }
     node.restart()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorumlog_protocol::filter::Filter;
 use quorumlog_raft::StateMachine;
-use quorumlog_raft::env::Env;
+use quorumlog_runtime::env::Env;
 
 use super::fake_log::FakeLog;
 use super::world::{HOST, Message, limits, topic};

@@ -8,14 +8,13 @@ use bytes::Bytes;
 use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::message::{NewRecord, push_property};
 use quorumlog_raft::StateMachine;
-use quorumlog_raft::env::faulty::FaultyFiles;
-use quorumlog_raft::env::{Env, Files, WriterMode};
+use quorumlog_runtime::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::{Env, Files, WriterMode};
 
 use super::fake_log::FakeLog;
-use crate::Deduplication;
 use crate::format::entry;
 use crate::persist::checkpoint;
-use crate::*;
+use crate::{Deduplication, *};
 
 pub const HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), 10911);
 

@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use quorumlog_drills::simulator;
-use quorumlog_raft::env::{random, recorded};
+use quorumlog_runtime::env::{random, recorded};
 use serde::{Deserialize, Serialize};
 
 use crate::common::prelude::*;

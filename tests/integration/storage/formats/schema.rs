@@ -8,7 +8,7 @@ use std::path::Path;
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use quorumlog_raft::Level;
-use quorumlog_raft::env::recorded;
+use quorumlog_runtime::env::recorded;
 
 use crate::architecture::sources;
 
@@ -235,7 +235,7 @@ fn words(definitions: &[String]) -> BTreeSet<String> {
 /// Returns all definitions. A comment precedes the definitions of each file.
 fn current() -> Vec<String> {
     let (mut all, mut aliases) = (Vec::<String>::new(), Vec::<Part>::new());
-    for folder in ["raft/src", "raft/tagged/src", "src"] {
+    for folder in ["raft/src", "raft/runtime/src", "raft/tagged/src", "src"] {
         for (file, source) in sources::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)) {
             let is_test = sources::module_of(&file).contains(&"tests".to_owned());
             if is_test || UNFROZEN.iter().any(|start| file.starts_with(start)) {

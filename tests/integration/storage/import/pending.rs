@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorumlog_broker::import::{BrokerConf, Import};
 use quorumlog_config::Config;
 use quorumlog_drills::simulator::wall_ms;
-use quorumlog_raft::env::{Clock, Env};
+use quorumlog_runtime::env::{Clock, Env};
 
 use super::fixture::{PATIENCE, POLL, Site};
 use super::generator::Generator;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quorumlog_config::Config;
-use quorumlog_raft::env::Files;
+use quorumlog_runtime::env::Files;
 use quorumlog_store::Store;
 
 use super::clients;

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorumlog_raft::EntryId;
-use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::log::inspect::inspect;
 use quorumlog_raft::offline::LogEnd;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use crate::check::counts::Counters;
 use crate::check::verdict::{Verdict, violated};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorumlog_drills::rng::Rng;
 use quorumlog_drills::wire::{Message, Pull, Topic};
 use quorumlog_protocol::codes::response;
-use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 use tokio::time::sleep;
 
 use super::backups::Storage;

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorumlog_broker::node::recover::{self, RecoverError, Recovery};
-use quorumlog_raft::env::faulty::FaultyFiles;
-use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::offline::OfflineError;
+use quorumlog_runtime::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::{Env, Files};
 
 use super::plan::{Ending, Machine};
 use super::processes::{self, CLOCK_OFFSET_MS, ConfiguredRole};

@@ -12,9 +12,9 @@ use std::time::Duration;
 use quorumlog_broker::node::role::RoleFiles;
 use quorumlog_chaos::offline::{self, Kind};
 use quorumlog_raft::NodeId;
-use quorumlog_raft::env::faulty::FaultyFiles;
-use quorumlog_raft::env::{Env, Files};
 use quorumlog_raft::log::identity_in;
+use quorumlog_runtime::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::{Env, Files};
 
 use super::clients::{self, MessageId, Observations, messages_in};
 use super::plan::{BROKERS, CLIENTS, Ending, Machine, Mode, NAME_SERVERS, Plan};

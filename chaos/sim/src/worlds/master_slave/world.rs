@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorumlog_drills::rng::Rng;
-use quorumlog_raft::env::Files;
-use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::Files;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use super::check::Checker;
 use super::clients::MessageId;

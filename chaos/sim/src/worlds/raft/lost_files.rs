@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use crate::host::process::DIR;
 use crate::host::voter::Host;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorumlog_chaos::offline::SEGMENT_HEADER_BYTES;
 use quorumlog_raft::Position;
-use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use super::ledger::REMOTE;
 use super::node::Change;

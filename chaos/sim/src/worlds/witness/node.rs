@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quorumlog_raft::env::Env;
 use quorumlog_raft::{
     Group, InSync, Level, NodeId, NodeName, PeerService, ProposeError, RaftConfig, WriteKind,
     is_remote,
 };
+use quorumlog_runtime::env::Env;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 

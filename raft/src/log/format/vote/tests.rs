@@ -1,5 +1,6 @@
+use quorumlog_runtime::env::faulty::{FaultyFiles, Op};
+
 use super::*;
-use crate::env::faulty::{FaultyFiles, Op};
 
 const PATH: &str = "/data/vote";
 const BLOCK: usize = 4096;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorumlog_config::{AckPolicy, Copies};
 use quorumlog_raft::NodeId;
 use quorumlog_raft::group::Speed;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
 /// The time for which a removed replica must keep up before it returns.

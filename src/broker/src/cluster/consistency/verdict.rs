@@ -6,7 +6,7 @@
 use quorumlog_api::{self as api, reasons};
 use quorumlog_raft::Refusal as LogRefusal;
 use quorumlog_raft::group::Progress;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use crate::cluster::endpoint::authorizer::Knowledge;
 

@@ -296,7 +296,7 @@ impl PeerAnswer {
 mod tests {
     use quorumlog_api::{Cause, PeekResponse, SendRequest};
     use quorumlog_protocol::frame::{Frame, Reply};
-    use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_runtime::env::recorded::Samples;
     use quorumlog_store::Deadline;
 
     use super::*;

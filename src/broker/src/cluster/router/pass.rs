@@ -1,6 +1,6 @@
 //! The progress of one pass of a write stream.
 
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use crate::cluster::stream::PassId;
 

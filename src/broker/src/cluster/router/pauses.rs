@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorumlog_api::Refusal;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::endpoint::{Audience, Endpoint};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorumlog_api::limits::{Pacer, Priority, SendOrigin};
 use quorumlog_api::{Caller, ClientRequest, Outcome, REPLY_WITHIN, Refusal};
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, NodeName};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::Instant;
 

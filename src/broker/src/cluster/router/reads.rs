@@ -47,9 +47,10 @@ use std::time::Duration;
 use quorumlog_api::limits::{Exceeded, Permit, ResponseMemory, UNRESERVED_BYTES_MAX};
 use quorumlog_api::{Cause, ClientChannel, ClientResponse, Outcome, Refusal, Responder};
 use quorumlog_protocol::access::Users;
-use quorumlog_raft::sabotage::{self, Sabotage};
-use quorumlog_raft::tasks::detach;
-use quorumlog_raft::{CallError, NodeId, Refusal as LogRefusal, View, WriteKind, poll_once};
+use quorumlog_raft::{CallError, NodeId, Refusal as LogRefusal, View, WriteKind};
+use quorumlog_runtime::poll_once;
+use quorumlog_runtime::sabotage::{self, Sabotage};
+use quorumlog_runtime::tasks::detach;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use quorumlog_api::Refusal;
 use quorumlog_api::limits::Pacer;
-use quorumlog_raft::sabotage::{self, Sabotage};
-use quorumlog_raft::tasks::detach;
 use quorumlog_raft::{CallError, NodeId, View};
+use quorumlog_runtime::sabotage::{self, Sabotage};
+use quorumlog_runtime::tasks::detach;
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorumlog_api::{ClientResponse, Outcome, Refusal};
-use quorumlog_raft::tasks::detach;
-use quorumlog_raft::{NodeId, poll_once};
+use quorumlog_raft::NodeId;
+use quorumlog_runtime::poll_once;
+use quorumlog_runtime::tasks::detach;
 use tokio::sync::SetOnce;
 
 use super::pass::Pass;

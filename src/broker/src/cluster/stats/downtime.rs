@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorumlog_raft::env::{Clock, Files};
+use quorumlog_runtime::env::{Clock, Files};
 use quorumlog_store::read_file;
 use serde::{Deserialize, Serialize};
 
@@ -161,7 +161,7 @@ impl Downtime {
 mod tests {
     use std::sync::atomic::{AtomicI64, Ordering};
 
-    use quorumlog_raft::env::faulty::FaultyFiles;
+    use quorumlog_runtime::env::faulty::FaultyFiles;
 
     use super::*;
 

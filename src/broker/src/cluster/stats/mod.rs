@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorumlog_raft::View;
-use quorumlog_raft::timing::TimeCounter;
+use quorumlog_runtime::timing::TimeCounter;
 use quorumlog_store::WriteOutcome;
 use tokio::sync::watch::Receiver;
 

@@ -24,7 +24,7 @@ use hashbrown::HashMap;
 use quorumlog_api::REPLY_WITHIN;
 use quorumlog_raft::CALLS_PER_LINK;
 use quorumlog_raft::group::{SUPPORTED_RATE, WAIT_MAX};
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
 /// The writes and the bytes that the sender handles in one round, before other tasks can run.

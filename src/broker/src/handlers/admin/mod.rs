@@ -18,7 +18,7 @@ mod transactions;
 mod unapplied_users;
 mod users;
 
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 
 pub(crate) use self::controller::controller_metadata;
 pub(crate) use self::state::Admin;

@@ -75,7 +75,7 @@ fn create(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
 /// Returns whether the group has the test level, at which a topic gets a label.
 #[cfg(feature = "testing")]
 fn labels_topics(node: &Admin) -> bool {
-    use quorumlog_raft::sabotage::{self, Sabotage};
+    use quorumlog_runtime::sabotage::{self, Sabotage};
     let level = match sabotage::on(Sabotage::CommandBeforeLevel) {
         true => node.cluster.group.level_max(),
         false => node.store.format_level(),

@@ -12,8 +12,8 @@ use quorumlog_api::{
 use quorumlog_protocol::body::Heartbeat;
 use quorumlog_protocol::message::{Properties, property};
 use quorumlog_protocol::names;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, is_remote};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep};
 
 use super::Clients;

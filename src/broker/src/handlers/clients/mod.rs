@@ -11,7 +11,7 @@ pub(super) mod subscription;
 
 use std::sync::Arc;
 
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 
 pub(crate) use self::state::Clients;
 use crate::cluster::endpoint::Endpoint;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorumlog_api::{ClientChannel, Language, Sdk, ServerCommand};
 use quorumlog_protocol::body::MessageModel;
-use quorumlog_raft::tasks::detach;
+use quorumlog_runtime::tasks::detach;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Clients;

@@ -18,10 +18,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorumlog_api::Refusal;
 use quorumlog_api::limits::Quota;
+use quorumlog_runtime::env::WriterMode;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::StoreError;
-
-use quorumlog_raft::env::WriterMode;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorumlog_api::Refusal;
 use quorumlog_raft::WriteKind;
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 use tokio::time::sleep;
 
 use super::{Feature, Proposing};

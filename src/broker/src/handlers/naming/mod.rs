@@ -32,7 +32,7 @@ mod warm_up;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 
 pub(crate) use self::claims::{CLAIM_INTERVAL, NameClaim};
 pub(crate) use self::endpoints::{

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorumlog_protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
 use quorumlog_protocol::names::FRONT;
 use quorumlog_protocol::permission::PERM_WRITE;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorumlog_protocol::body::RouteBroker;
 use quorumlog_protocol::names;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::TopicConfig;
 
 /// The state of a topic at a peer.

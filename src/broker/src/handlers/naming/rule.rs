@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorumlog_protocol::body::{RouteBroker, TopicRoute};
 use quorumlog_protocol::names::{AUTO_CREATE_TOPIC, FRONT};
 use quorumlog_protocol::permission::PERM_INHERIT;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 /// The broker id that producers send to and consumers pull from.
 pub(super) const LEADER_ID: u64 = 0;

@@ -18,7 +18,7 @@ use quorumlog_protocol::message::Record;
 use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::Position;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{Command, PendingMessage, TimerKind, TopicConfig};
 use tokio::time::Instant;
 

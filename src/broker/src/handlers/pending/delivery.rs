@@ -13,7 +13,7 @@ use quorumlog_api::{REPLY_WITHIN, Refusal};
 use quorumlog_protocol::message::{Properties, Record, property, push_property};
 use quorumlog_protocol::names;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{
     Command, CommandOutcome, KeySearch, PendingMessage, ReadLimits, StoreError, TopicConfig,
     WriteOutcome,

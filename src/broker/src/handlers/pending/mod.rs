@@ -11,7 +11,7 @@ mod transaction_checks;
 pub(super) mod transactions;
 mod unprocessed;
 
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 
 pub(crate) use self::state::Pending;
 use super::context::Proposing;

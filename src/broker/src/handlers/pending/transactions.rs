@@ -14,7 +14,7 @@ use quorumlog_protocol::message::{Record, SYS_FLAG_COMMIT, property, push_proper
 use quorumlog_protocol::names::{
     DELETED_BEFORE_DELIVERY, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC,
 };
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{Command, CommandOutcome, Ending, Half, PendingMessage, WriteOutcome};
 use tokio::time::Instant;
 

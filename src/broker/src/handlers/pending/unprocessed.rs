@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorumlog_api::Refusal;
 use quorumlog_protocol::message::Record;
 use quorumlog_protocol::names::TIMER_TOPIC;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{DueTimer, TimerKind};
 
 use super::Pending;

@@ -17,7 +17,7 @@ pub mod rules;
 mod state;
 mod transfers;
 
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 
 pub(crate) use self::state::Placing;
 use super::context::Proposing;

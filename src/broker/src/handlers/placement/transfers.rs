@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorumlog_api::{REPLY_WITHIN, Refusal};
 use quorumlog_config::{PREFERRED_LEADER, node_id};
 use quorumlog_raft::group::TransferError;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, NodeName, WriteKind};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{Command, PlacementChange};
 use tokio::time::{Instant, sleep};
 

@@ -16,7 +16,7 @@ use quorumlog_api::Refusal;
 use quorumlog_protocol::message::{Record, property};
 use quorumlog_protocol::names;
 use quorumlog_raft::WriteKind;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::format::command::QueueId;
 use quorumlog_store::format::pop::{Expected, Requeue};
 use quorumlog_store::{Command, DueRetries};

@@ -13,7 +13,7 @@ mod rounds;
 mod rules;
 mod state;
 
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 
 pub(crate) use self::receive::size::expected_bytes;
 pub(crate) use self::receive::{unmoved, watch_parked};

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 
 use quorumlog_protocol::attributes::{PRIORITY_FACTOR, percentage};
-use quorumlog_raft::env::random::chance;
+use quorumlog_runtime::env::random::chance;
 use quorumlog_store::format::pop::PopQueue;
 use quorumlog_store::{SubscriptionGroupConfig, TopicConfig};
 

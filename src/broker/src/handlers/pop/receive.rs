@@ -777,7 +777,7 @@ fn attempt_hash(id: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_runtime::env::recorded::Samples;
 
     use super::*;
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorumlog_api::{Caller, ClientResponse, REPLY_WITHIN, Refusal, ReleaseRequest, RenewRequest};
 use quorumlog_raft::WriteKind;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::Command;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
@@ -122,7 +122,7 @@ async fn absent_holders(node: &Pops) -> BTreeSet<(String, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_runtime::env::recorded::Samples;
 
     #[test]
     fn the_hash_of_a_holder_is_frozen() {

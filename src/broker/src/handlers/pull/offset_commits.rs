@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorumlog_api::{Caller, ClientRequest, CommitOffsetRequest, LogPoint, Outcome};
 use quorumlog_raft::NodeId;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 

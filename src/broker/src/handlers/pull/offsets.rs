@@ -5,7 +5,7 @@ use quorumlog_api::{
     QueryOffsetRequest, QueuePosition, QueuePositionRequest, Refusal, Sdk,
 };
 use quorumlog_protocol::names;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::format::command::QueueId;
 use quorumlog_store::{Command, CommandOutcome, Store, WriteOutcome};
 

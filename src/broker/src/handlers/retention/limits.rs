@@ -15,8 +15,8 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorumlog_config::RetentionConfig;
 use quorumlog_config::live::Values;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, NodeName};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

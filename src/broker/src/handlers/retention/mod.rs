@@ -13,7 +13,7 @@ mod report;
 mod skipped;
 mod state;
 
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 
 pub use self::report::ProtectionReport;
 pub(crate) use self::state::Retention;

@@ -21,8 +21,8 @@ use quorumlog_api::{Cause, Refusal};
 use quorumlog_protocol::body::connections;
 use quorumlog_protocol::filter::{Filter, lists_tag};
 use quorumlog_protocol::message::Record;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Position, WriteKind};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::format::command::QueueId;
 use quorumlog_store::{
     Command, ReadLimits, ReadOutcome, Store, StoreError, SubscriptionGroupConfig,

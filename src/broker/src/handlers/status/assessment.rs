@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorumlog_api::{Names, Reason, reasons};
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::health::{
     Health, Impairment, Member, NodeReport, State, active_leader, leader, reports,

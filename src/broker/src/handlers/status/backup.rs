@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_api::{Names, Reason, reasons};
-use quorumlog_raft::env::{Files, WriterMode};
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::env::{Files, WriterMode};
+use quorumlog_runtime::tasks::Tasks;
 use quorumlog_store::read_file;
 use tokio::time::sleep;
 
@@ -128,7 +128,7 @@ fn absence(members: &[Member]) -> Option<Reason> {
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_raft::env::Env;
+    use quorumlog_runtime::env::Env;
 
     use super::*;
 

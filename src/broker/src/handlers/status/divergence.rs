@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::DateTime;
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Branch, Fork, NodeName, Role};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::{sleep, timeout};
 
 use super::Reporting;

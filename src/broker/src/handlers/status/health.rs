@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use quorumlog_api::{Reason, reasons};
-use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Role, is_remote};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::stats::downtime::Outages;

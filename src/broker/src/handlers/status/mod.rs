@@ -21,7 +21,7 @@ pub(crate) mod witness;
 
 use std::sync::Arc;
 
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::tasks::Tasks;
 
 pub use self::state::Reporting;
 use crate::cluster::endpoint::Endpoint;

@@ -12,16 +12,17 @@ use quorumlog_config::{Config, standby_broker_id};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::Reply;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
-use quorumlog_raft::env::random::process_id;
 use quorumlog_raft::group::{Blocker, Standing};
 use quorumlog_raft::{Group, NodeId, NodeName, ReplicaStatus, Role, Status, epoch_of, is_remote};
+use quorumlog_runtime::env::random::process_id;
 use tokio::sync::Semaphore;
 
-use super::Reporting;
 use super::assessment::assess;
 pub use super::health::FIELD;
 use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica, RetentionLimits};
-use super::{address, backlog, backup, divergence, remedy, replica_lag, settings, warnings};
+use super::{
+    Reporting, address, backlog, backup, divergence, remedy, replica_lag, settings, warnings,
+};
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::names::NodeNames;
 use crate::handlers::context::Context;

@@ -12,13 +12,11 @@ use quorumlog_protocol::body::runtime_info;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
 use quorumlog_protocol::names::SCHEDULE_TOPIC;
-use quorumlog_raft::env::random::process_id;
 use quorumlog_raft::{NodeName, ReplicaStatus, Role, Status, WriteKind};
+use quorumlog_runtime::env::random::process_id;
 use quorumlog_store::TransactionScope;
 
-use super::Reporting;
-use super::report;
-use super::runtime_keys;
+use super::{Reporting, report, runtime_keys};
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
 use crate::cluster::request::Request;
 

@@ -11,7 +11,7 @@ use quorumlog_config::live::{Values, values};
 use quorumlog_protocol::frame::VERSION;
 use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_raft::Status;
-use quorumlog_raft::env::Space;
+use quorumlog_runtime::env::Space;
 use quorumlog_store::state::counts::Count;
 use tokio::time::{sleep, timeout};
 

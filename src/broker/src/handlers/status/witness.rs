@@ -14,8 +14,8 @@ use quorumlog_config::Config;
 use quorumlog_protocol::body::runtime_info;
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::Reply;
-use quorumlog_raft::tasks::Tasks;
 use quorumlog_raft::{Group, NodeId, NodeName, PeerService, Role, Status};
+use quorumlog_runtime::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

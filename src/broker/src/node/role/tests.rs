@@ -1,5 +1,5 @@
-use quorumlog_raft::env::faulty::FaultyFiles;
-use quorumlog_raft::env::recorded::Samples;
+use quorumlog_runtime::env::faulty::FaultyFiles;
+use quorumlog_runtime::env::recorded::Samples;
 use quorumlog_store::read_file;
 
 use super::RecordedRole::{Master, Slave};

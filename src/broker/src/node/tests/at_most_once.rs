@@ -15,7 +15,7 @@ use quorumlog_api::{
 };
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::recall::RecallHandle;
-use quorumlog_raft::env::Net;
+use quorumlog_runtime::env::Net;
 use quorumlog_store::{Store, TransactionScope};
 use tokio::time::sleep;
 

@@ -4,7 +4,7 @@ use std::io;
 
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use quorumlog_raft::env::{Net, PeerListener, PeerStream};
+use quorumlog_runtime::env::{Net, PeerListener, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

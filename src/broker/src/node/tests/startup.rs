@@ -1,7 +1,7 @@
 //! Start and shutdown of a node.
 
 use futures_util::future::join_all;
-use quorumlog_raft::env::{Files, Net};
+use quorumlog_runtime::env::{Files, Net};
 
 use super::group::{Mode, member};
 use super::*;

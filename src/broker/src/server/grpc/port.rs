@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quorumlog_api::limits::Admission;
-use quorumlog_raft::env::{ClientListener, ClientSocket};
-use quorumlog_raft::tasks::Tasks;
+use quorumlog_runtime::env::{ClientListener, ClientSocket};
+use quorumlog_runtime::tasks::Tasks;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -343,7 +343,7 @@ pub(super) async fn recall(
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_raft::env::recorded::Samples;
+    use quorumlog_runtime::env::recorded::Samples;
 
     use super::*;
 

@@ -1,13 +1,12 @@
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use quorumlog_api::limits::{Limits, Resource};
 use quorumlog_protocol::frame::{Reply, encode_request};
 use quorumlog_protocol::header::SentExt;
-use quorumlog_raft::env::Env;
-use quorumlog_raft::env::real::bound_socket;
+use quorumlog_runtime::env::Env;
+use quorumlog_runtime::env::real::bound_socket;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;

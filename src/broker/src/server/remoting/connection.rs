@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorumlog_api::ClientChannel;
 use quorumlog_api::limits::{Admission, Priority};
-use quorumlog_raft::env::ClientSocket;
+use quorumlog_runtime::env::ClientSocket;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

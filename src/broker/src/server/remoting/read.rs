@@ -22,9 +22,8 @@ use quorumlog_api::{ClientChannel, RequestKind};
 use quorumlog_protocol::codes::request::SEND_BATCH_MESSAGE;
 use quorumlog_protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 use quorumlog_protocol::header::LANGUAGE_GO;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::io::{AsyncRead, AsyncReadExt};
-
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::activity::Activity;

@@ -11,7 +11,7 @@ use quorumlog_api::limits::LogRateLimit;
 use quorumlog_protocol::codes::request;
 use quorumlog_protocol::frame::Reply;
 use quorumlog_protocol::header::{Header, LANGUAGE_GO};
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 static WITHHELD_LINES: LogRateLimit = LogRateLimit::new();
 

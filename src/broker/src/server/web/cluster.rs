@@ -18,7 +18,7 @@ use futures_util::stream::FuturesUnordered;
 use quorumlog_api::{Reason, reasons};
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names::FRONT;
-use quorumlog_raft::tasks::detach;
+use quorumlog_runtime::tasks::detach;
 use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::task::JoinError;

@@ -13,7 +13,7 @@ use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, header};
 use quorumlog_api::{Caller, Reason, reasons};
 use quorumlog_config::WebConfig;
-use quorumlog_raft::env::PeerStream;
+use quorumlog_runtime::env::PeerStream;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, oneshot};
@@ -124,7 +124,7 @@ impl Site {
         let metrics = || Metrics::new(self.address, self.keys.topics_max);
         let metrics = node.cluster.stats.metrics.get_or_init(metrics);
         let syncs = metrics.syncs.clone();
-        quorumlog_raft::env::real::time_syncs(move |took| syncs.observe(took.as_secs_f64()));
+        quorumlog_runtime::env::real::time_syncs(move |took| syncs.observe(took.as_secs_f64()));
         let node = self.node.get_or_init(|| node.clone());
         let history = self.history.clone().run(node.clone());
         node.cluster.tasks.spawn("web history", history);
@@ -495,7 +495,7 @@ fn drill(dir: &Path, known: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use quorumlog_config::Config;
-    use quorumlog_raft::env::seeded_tokio;
+    use quorumlog_runtime::env::seeded_tokio;
 
     use super::*;
     use crate::node::tests::Server;

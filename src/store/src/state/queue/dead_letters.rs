@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorumlog_protocol::names::dlq_owner;
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 

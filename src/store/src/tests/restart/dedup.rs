@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_raft::StateMachine;
-use quorumlog_raft::env::Files;
+use quorumlog_runtime::env::Files;
 
 use crate::format::entry::Deduplication;
 use crate::tests::world::{Message, Node, stored, topic};

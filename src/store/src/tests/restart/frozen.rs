@@ -12,7 +12,7 @@ use quorumlog_protocol::access::{
 use quorumlog_protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 use quorumlog_protocol::pop::{Mode, RequestMode};
 use quorumlog_raft::StateMachine;
-use quorumlog_raft::env::recorded::Samples;
+use quorumlog_runtime::env::recorded::Samples;
 
 use crate::format::codec;
 use crate::format::command::QueueId;

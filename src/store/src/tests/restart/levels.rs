@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::{Level, StateMachine};
+use quorumlog_runtime::env::{Env, WriterMode};
 
 use crate::format::rejection::Rejection;
 use crate::tests::fake_log::FakeLog;

@@ -6,7 +6,8 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{self, Poll};
 
 use futures_util::future::BoxFuture;
@@ -18,7 +19,7 @@ use quorumlog_drills::simulator;
 use quorumlog_drills::wire::{HeaderKind, Identity};
 use quorumlog_migration::{self as migration, Addition, Context, MoveError, Timing};
 use quorumlog_protocol::access::{Credentials, Secret};
-use quorumlog_raft::env::{Net, PeerListener, PeerStream};
+use quorumlog_runtime::env::{Net, PeerListener, PeerStream};
 use tempfile::TempDir;
 use tokio::io::AsyncWrite;
 

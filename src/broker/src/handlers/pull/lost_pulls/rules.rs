@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorumlog_api::Language;
 use quorumlog_protocol::body::MessageQueue;
 use quorumlog_protocol::body::offsets::{read_member, read_rows};
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::Deserialize;
 use serde_json::Value;
 

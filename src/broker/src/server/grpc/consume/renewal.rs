@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_api::{ClientRequest, QueueAck, RenewRequest};
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep_until};
 
 use crate::server::grpc::call::Call;

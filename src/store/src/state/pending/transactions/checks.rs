@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
 /// The most awaited checks. The Java remoting client drops checks once it has queued 2,000.

@@ -24,7 +24,7 @@ pub struct Freed {
 
 impl Freed {
     /// Adds another deletion to a total.
-    pub(crate) fn add(&mut self, other: Freed) {
+    pub fn add(&mut self, other: Freed) {
         self.allocated += other.allocated;
         self.returned += other.returned.min(other.allocated);
     }

@@ -9,7 +9,7 @@ const VARIABLE: &str = "RECORD_FORMATS";
 
 /// Returns the path of a recording, such as `level-1/schema.txt`.
 pub fn path(name: &str) -> PathBuf {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/formats")).join(name)
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/formats")).join(name)
 }
 
 /// Returns whether the test must create the recording. An existing file is never replaced.

@@ -8,7 +8,7 @@ use rand::{Rng, TryRng};
 
 /// Random number generator of the thread that created it.
 #[derive(Debug)]
-pub(crate) struct NodeRng(Source);
+pub struct NodeRng(Source);
 
 #[derive(Debug)]
 enum Source {
@@ -18,7 +18,7 @@ enum Source {
 }
 
 /// Returns the current thread's random number generator.
-pub(crate) fn thread_rng() -> NodeRng {
+pub fn thread_rng() -> NodeRng {
     #[cfg(any(test, feature = "testing"))]
     if seeded::is_on() {
         return NodeRng(Source::Seeded);

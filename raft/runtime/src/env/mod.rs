@@ -306,7 +306,11 @@ pub trait Files: Send + Sync + 'static {
 }
 
 /// Opens a file to check it for damage. Reads bypass the page cache where that is possible.
-pub(crate) fn open_for_check(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn LogFile>> {
+///
+/// # Errors
+///
+/// Fails if the file cannot be opened.
+pub fn open_for_check(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn LogFile>> {
     match files.open_uncached(path)? {
         Some(file) => Ok(file),
         None => files.open_read_only(path),
