@@ -35,7 +35,7 @@ use self::args::manual;
 use self::error::{CliError, CliResult, runtime};
 
 fn main() -> ExitCode {
-    quorumlog_api::limits::limit_malloc_arenas();
+    quorumlog_limits::limit_malloc_arenas();
     match quorumlog_runtime::sabotage::warning() {
         Ok(None) => {}
         Ok(Some(warning)) => eprintln!("quorumlog: {warning}"),

@@ -1,4 +1,4 @@
-//! Transport-independent requests, responses and errors, and the [`limits`] on requests.
+//! Transport-independent requests, responses and errors.
 //!
 //! A transport decodes a request once into a [`ClientRequest`], identifies its [`Caller`], and
 //! encodes the [`Outcome`]. The router, the data-plane handlers and forwarding between nodes use
@@ -14,7 +14,6 @@ mod caller;
 mod channel;
 mod consume;
 mod layout;
-pub mod limits;
 mod membership;
 mod pop;
 mod produce;

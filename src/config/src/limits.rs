@@ -1,6 +1,6 @@
 //! The limits on clients, and the machine that their defaults follow.
 
-use quorumlog_api::limits::{LimitValues, Resource, default_limit};
+use quorumlog_limits::{LimitValues, Resource, default_limit};
 
 use super::read::{ConfigError, Source};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_api::limits::Pacer;
+use quorumlog_limits::Pacer;
 use quorumlog_raft::timeline::Work;
 use quorumlog_raft::{AppliedMark, Committed, Position, StateMachine};
 use quorumlog_runtime::sabotage::{self, Sabotage};

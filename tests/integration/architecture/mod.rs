@@ -14,11 +14,12 @@ const BROKER: &str = "src/broker/src";
 const CLI: &str = "src/cli";
 
 /// Source folders of the workspace's crates that have several modules.
-const CRATES: [&str; 12] = [
+const CRATES: [&str; 13] = [
     "raft/runtime/src",
     "raft/src",
     "src/protocol/src",
     "src/api/src",
+    "src/limits/src",
     "src/config/src",
     "src/store/src",
     BROKER,

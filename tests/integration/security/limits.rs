@@ -12,15 +12,16 @@ mod write_stream;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use quorumlog_api::limits::Resource;
 use quorumlog_chaos::requests::Subject;
 use quorumlog_drills::wire::{self, HeaderKind};
+use quorumlog_limits::Resource;
 use rustix::process::{self, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};

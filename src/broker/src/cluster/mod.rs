@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorumlog_api::Refusal;
-use quorumlog_api::limits::Limits;
+use quorumlog_limits::Limits;
 use quorumlog_raft::{Group, NodeId, View};
 use quorumlog_runtime::tasks::Spawner;
 use quorumlog_store::Store;

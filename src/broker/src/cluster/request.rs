@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::limits::{Limits, ResponseMemory};
 use quorumlog_api::{Caller, ClientChannel, ClientRequest, Payload, REPLY_WITHIN, Refusal};
+use quorumlog_limits::{Limits, ResponseMemory};
 use quorumlog_protocol::frame::Frame;
 use quorumlog_raft::NodeId;
 use quorumlog_store::{ForwardedId, WriteId};

@@ -19,8 +19,8 @@ mod writes;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorumlog_api::limits::SEND_WAIT_MAX;
 use quorumlog_api::{Refusal, RequestKind, Responder};
+use quorumlog_limits::SEND_WAIT_MAX;
 use quorumlog_runtime::tasks::Tasks;
 
 use self::reads::ReplyTo;

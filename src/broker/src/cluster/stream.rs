@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use quorumlog_api::limits::Permit;
 use quorumlog_api::{ClientRequest, Outcome, Refusal, RequestKind, Responder};
+use quorumlog_limits::Permit;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_runtime::timing::TimedMutex;
 use quorumlog_store::{Deadline, OPEN_NUMBERS_MAX, WriteId};

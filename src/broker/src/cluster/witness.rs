@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumlog_api::limits::Limits;
 use quorumlog_api::{Caller, ClientRequest, ClientResponse};
+use quorumlog_limits::Limits;
 use quorumlog_raft::Group;
 use tokio::time::Instant;
 

@@ -7,11 +7,12 @@
 mod arguments;
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use quorumlog_api::limits::LogRateLimit;
 use quorumlog_api::{Cause, Outcome};
+use quorumlog_limits::LogRateLimit;
 use quorumlog_protocol::codes::request as code;
 use quorumlog_protocol::frame::Frame;
 

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::limits::{Admission, Limits};
 use quorumlog_config::{Access, Config};
+use quorumlog_limits::{Admission, Limits};
 use tokio::sync::watch;
 
 use crate::tls::Acceptor;

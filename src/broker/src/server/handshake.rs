@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use futures_util::FutureExt;
-use quorumlog_api::limits::{Admission, LogRateLimit};
 use quorumlog_api::{Principal, next_id};
+use quorumlog_limits::{Admission, LogRateLimit};
 use quorumlog_runtime::env::ClientSocket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::{Instant, timeout_at};
@@ -188,8 +188,8 @@ pub(crate) fn identified(
 mod tests {
     use std::sync::Arc;
 
-    use quorumlog_api::limits::Limits;
     use quorumlog_config::Config;
+    use quorumlog_limits::Limits;
 
     use super::*;
 

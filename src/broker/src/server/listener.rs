@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorumlog_api::limits::{Admission, ClaimedIdentity, LogRateLimit, machine_memory_bytes};
 use quorumlog_api::{Listener, RequestKind};
 use quorumlog_config::LimitsConfig;
+use quorumlog_limits::{Admission, ClaimedIdentity, LogRateLimit, machine_memory_bytes};
 use quorumlog_protocol::frame::Frame;
 use quorumlog_runtime::env::{self, ClientListener, ClientSocket, Ports};
 use rustix::io::fcntl_dupfd_cloexec;

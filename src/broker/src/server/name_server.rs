@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use quorumlog_api::limits::Limits;
 use quorumlog_api::{Listener, Login, Outcome, RequestKind};
 use quorumlog_config::NameServerConfig;
+use quorumlog_limits::Limits;
 use quorumlog_protocol::frame::{Frame, Reply};
 use quorumlog_runtime::env::ClientListener;
 use tokio::time::Instant;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use quorumlog_api::limits::ClaimedIdentity;
 use quorumlog_api::{Cause, ClientResponse, Principal};
+use quorumlog_limits::ClaimedIdentity;
 use quorumlog_protocol::codes::request::GET_BROKER_RUNTIME_INFO;
 use quorumlog_protocol::frame::{Frame, Reply};
 use quorumlog_runtime::env::ClientListener;

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorumlog_api::limits::LogRateLimit;
 use quorumlog_config::SecurityConfig;
+use quorumlog_limits::LogRateLimit;
 use quorumlog_runtime::env::{HANDSHAKE_FAILED, Net, PeerListener, PeerStream, Trust};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_rustls::{TlsAcceptor, TlsConnector};

@@ -3,10 +3,10 @@
 use std::process::Command;
 
 use procfs::process::{LimitValue, Process};
-use quorumlog_api::limits::machine_memory_bytes;
 use quorumlog_broker::handlers::status::health::GroupReport;
 use quorumlog_broker::server::listener::descriptors_needed;
 use quorumlog_config::Config;
+use quorumlog_limits::machine_memory_bytes;
 
 use super::finding::{Finding, Level};
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLockReadGuard, RwLockWriteGuard};
-use quorumlog_api::limits::Pacer;
+use quorumlog_limits::Pacer;
 use quorumlog_protocol::access::Users;
 use quorumlog_runtime::env::{Env, Files, WriterMode};
 use quorumlog_runtime::timing::TimeCounter;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_api::limits::Resource;
+use quorumlog_limits::Resource;
 use quorumlog_protocol::names::{group_of, pop_retry_origin};
 
 use super::handle::Store;

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use quorumlog_api::limits::ClaimedIdentity;
 use quorumlog_api::{Caller, Cause, Login, Refusal};
 use quorumlog_config::AuthConfig;
+use quorumlog_limits::ClaimedIdentity;
 use quorumlog_protocol::access::{Denied, Grant, Secret, User, Users};
 use quorumlog_protocol::remarks::LOGIN_FAILED;
 use tokio::sync::watch;

@@ -271,7 +271,7 @@ impl PeerAnswer {
             return encoded;
         }
         // The records keep their reservation until the copy is sent.
-        quorumlog_api::limits::holding(encoded, payload)
+        quorumlog_limits::holding(encoded, payload)
     }
 
     pub fn decode(bytes: Bytes) -> Result<PeerAnswer, WireError> {

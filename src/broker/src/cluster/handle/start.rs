@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorumlog_api::limits::Limits;
 use quorumlog_config::Config;
+use quorumlog_limits::Limits;
 use quorumlog_raft::Group;
 use quorumlog_runtime::tasks::Tasks;
 use quorumlog_store::Store;
@@ -23,11 +23,10 @@ use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::forwarding::Forwarding;
 use crate::cluster::names::NodeNames;
 use crate::cluster::proposer::Proposer;
-use crate::cluster::stats;
 use crate::cluster::stats::downtime::Downtime;
 use crate::cluster::stats::stages::WriteStages;
 use crate::cluster::stream::{Delays, Stream};
-use crate::cluster::{Cluster, LocalReads};
+use crate::cluster::{Cluster, LocalReads, stats};
 
 impl Cluster {
     /// Creates the handle and adds its background tasks to `tasks`.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_api::limits::{Pacer, Priority, SendOrigin};
 use quorumlog_api::{Caller, ClientRequest, Outcome, REPLY_WITHIN, Refusal};
+use quorumlog_limits::{Pacer, Priority, SendOrigin};
 use quorumlog_raft::{NodeId, NodeName};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::{Mutex, oneshot};

@@ -44,8 +44,8 @@ mod parked;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::limits::{Exceeded, Permit, ResponseMemory, UNRESERVED_BYTES_MAX};
 use quorumlog_api::{Cause, ClientChannel, ClientResponse, Outcome, Refusal, Responder};
+use quorumlog_limits::{Exceeded, Permit, ResponseMemory, UNRESERVED_BYTES_MAX};
 use quorumlog_protocol::access::Users;
 use quorumlog_raft::{CallError, NodeId, Refusal as LogRefusal, View, WriteKind};
 use quorumlog_runtime::poll_once;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorumlog_api::Refusal;
-use quorumlog_api::limits::Pacer;
+use quorumlog_limits::Pacer;
 use quorumlog_raft::{CallError, NodeId, View};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_runtime::tasks::detach;

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use quorumlog_api::limits::{Pacer, Permit};
 use quorumlog_api::{AckStatus, ClientRequest, Outcome, REPLY_WITHIN, Refusal, RequestKind};
+use quorumlog_limits::{Pacer, Permit};
 use quorumlog_raft::{NodeId, Refusal as LogRefusal, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_runtime::tasks::detach;

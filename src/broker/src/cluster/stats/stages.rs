@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use prometheus::Histogram;
-use quorumlog_api::limits::LogRateLimit;
+use quorumlog_limits::LogRateLimit;
 use quorumlog_raft::timeline::{Milestone, Timeline};
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use quorumlog_api::limits::LogRateLimit;
+use quorumlog_limits::LogRateLimit;
 use quorumlog_protocol::access::Change;
 use quorumlog_raft::LogReader;
 use quorumlog_store::Command;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorumlog_api::limits::LogRateLimit;
 use quorumlog_api::{Cause, Principal, REPLY_WITHIN, Refusal, RequestKind};
+use quorumlog_limits::LogRateLimit;
 use quorumlog_protocol::access::wire::{self, AclInfo, UserInfo};
 use quorumlog_protocol::access::{Change, Credentials, PolicyError, User, Users, password};
 use quorumlog_protocol::body::{from_json, json};

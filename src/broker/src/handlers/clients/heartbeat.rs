@@ -7,21 +7,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::limits::Pacer;
 use quorumlog_api::{
     Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, Refusal, UnregisterRequest,
 };
+use quorumlog_limits::Pacer;
 use quorumlog_protocol::access::{Actions, Grant};
 use quorumlog_protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat};
 use quorumlog_protocol::names;
 use quorumlog_store::Command;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::Clients;
-use super::membership;
 use super::notifications::{notify_again, notify_members_changed};
 use super::registry::{ClientsError, Filters, Location, check_name};
 use super::subscription::compile;
+use super::{Clients, membership};
 use crate::cluster::endpoint::{Endpoint, client, needs};
 use crate::cluster::request::Request;
 

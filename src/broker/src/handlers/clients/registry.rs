@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use quorumlog_api::limits::Quota;
 use quorumlog_api::{Caller, ClientChannel, Outcome, ServerCommand};
+use quorumlog_limits::Quota;
 use quorumlog_protocol::body::{ConsumeType, ConsumerData, Heartbeat, MessageModel, Subscription};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorumlog_api::Refusal;
-use quorumlog_api::limits::Quota;
+use quorumlog_limits::Quota;
 use quorumlog_runtime::env::WriterMode;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::StoreError;
@@ -277,8 +277,8 @@ mod tests {
 
     use bytes::Bytes;
     use futures_util::FutureExt;
-    use quorumlog_api::limits::Limits;
     use quorumlog_api::{Caller, ClientChannel, ClientRequest, PullRequest};
+    use quorumlog_limits::Limits;
     use quorumlog_protocol::frame::Reply;
 
     use super::*;

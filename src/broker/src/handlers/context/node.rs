@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
-use quorumlog_api::limits::{Charge, Resource, ResponseMemory};
 use quorumlog_api::{Caller, Cause, REPLY_WITHIN, Refusal};
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
+use quorumlog_limits::{Charge, Resource, ResponseMemory};
 use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::message::{Record, property};
 use quorumlog_protocol::names;

@@ -4,7 +4,7 @@
 //! counts a queue from its creation, so it never refuses a send to an existing queue.
 
 use quorumlog_api::Owner;
-use quorumlog_api::limits::{Charge, Exceeded, Resource};
+use quorumlog_limits::{Charge, Exceeded, Resource};
 use quorumlog_protocol::names;
 use quorumlog_store::{Command, TopicConfig};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorumlog_api::Refusal;
-use quorumlog_api::limits::ResponseMemory;
+use quorumlog_limits::ResponseMemory;
 use quorumlog_protocol::filter::Filter;
 use quorumlog_store::{Need, ReadLimits, ReadOutcome, ReadRequest, Store, Wait};
 use tokio::time::Instant;

@@ -14,7 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::limits::Pacer;
+use quorumlog_limits::Pacer;
 use quorumlog_protocol::body::{self, TopicSettings};
 use quorumlog_protocol::permission::PERM_WRITE;
 use quorumlog_raft::Role;

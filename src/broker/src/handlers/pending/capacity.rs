@@ -5,10 +5,11 @@
 //! first, which keeps room for the others.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorumlog_api::Refusal;
-use quorumlog_api::limits::Resource;
+use quorumlog_limits::Resource;
 use quorumlog_protocol::message::{Properties, property};
 use quorumlog_protocol::names::{TRANSACTION_HALF_TOPIC, is_pending_topic};
 use quorumlog_store::TransactionScope;

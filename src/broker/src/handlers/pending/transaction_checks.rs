@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorumlog_api::limits::Pacer;
 use quorumlog_api::{ClientChannel, REPLY_WITHIN, Refusal, ServerCommand};
 use quorumlog_config::TransactionConfig;
+use quorumlog_limits::Pacer;
 use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::message::{Record, fill_in, property, push_property};
 use quorumlog_protocol::names::TRANSACTION_GIVEN_UP_TOPIC;

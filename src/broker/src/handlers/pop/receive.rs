@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::poll;
-use quorumlog_api::limits::{Resource, ResponseMemory};
 use quorumlog_api::{
     ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome, PeekRequest,
     PeekResponse, PopRequest, PopSource, REPLY_WITHIN, Refusal,
 };
+use quorumlog_limits::{Resource, ResponseMemory};
 use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::message::split_records;
 use quorumlog_raft::WriteKind;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_api::limits::Resource;
 use quorumlog_api::{Cause, ClientResponse, LockRequest, Outcome, Refusal, UnlockRequest};
+use quorumlog_limits::Resource;
 use quorumlog_protocol::body::{LockBatch, MessageQueue};
 use quorumlog_store::format::command::QueueId;
 use quorumlog_store::{Command, CommandOutcome, Store, WriteOutcome};

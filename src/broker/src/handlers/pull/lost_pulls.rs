@@ -33,11 +33,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorumlog_api::limits::LogRateLimit;
 use quorumlog_api::{
     Caller, ClientChannel, ClientRequest, Language, Listener, QueryOffsetRequest, REPLY_WITHIN,
     ServerCommand,
 };
+use quorumlog_limits::LogRateLimit;
 use quorumlog_protocol::access::Grant;
 use quorumlog_protocol::body::MessageQueue;
 use quorumlog_protocol::names;

@@ -8,11 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::limits::Resource;
 use quorumlog_api::{
     Cause, ClientRequest, ClientResponse, CommitOffsetRequest, Listener, Outcome, PullRequest,
     PullResponse, PullStatus, REPLY_WITHIN, Refusal,
 };
+use quorumlog_limits::Resource;
 use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::names::{is_retry_topic, is_system_group};
 use quorumlog_store::format::command::QueueId;

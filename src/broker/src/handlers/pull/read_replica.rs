@@ -4,8 +4,8 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use quorumlog_api::limits::machine_memory_bytes;
 use quorumlog_config::Config;
+use quorumlog_limits::machine_memory_bytes;
 use quorumlog_raft::Role;
 use quorumlog_store::SubscriptionGroupConfig;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use quorumlog_api::limits::Resource;
+use quorumlog_limits::Resource;
 use quorumlog_store::{Store, TransactionScope};
 use tokio::time::{Instant, timeout};
 

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use quorumlog_api::limits::{Gauge, Resource};
 use quorumlog_api::{Reason, reasons};
+use quorumlog_limits::{Gauge, Resource};
 
 use super::generations;
 use super::health::{DeletionEffect, Health, NodeReport};
 use crate::handlers::context::Context;
 
-/// The [fill](quorumlog_api::limits::Limits::fill) above which a limit is reported.
+/// The [fill](quorumlog_limits::Limits::fill) above which a limit is reported.
 const FILL_WARNING: f64 = 0.8;
 /// The time for which a forced deletion or a failed one-way request is reported.
 const RECENT: Duration = Duration::from_secs(300);
@@ -74,7 +74,7 @@ pub(super) fn of_conflicts(conflicts: Vec<(String, String)>) -> Option<Reason> {
     (!named.is_empty()).then(|| reasons::filters_conflict(named.join(", ")))
 }
 
-/// Returns the [fill](quorumlog_api::limits::Limits::fill) of a limit, if this node enforces it on a total.
+/// Returns the [fill](quorumlog_limits::Limits::fill) of a limit, if this node enforces it on a total.
 pub(crate) fn fill(node: &Context, gauge: &Gauge, leads: bool) -> Option<f64> {
     let applies = match gauge.resource {
         Resource::SendRate => false,

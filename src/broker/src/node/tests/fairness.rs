@@ -1,6 +1,6 @@
 //! The share of one connection in the window of the write stream, and the share of pops.
 
-use quorumlog_api::limits::Resource;
+use quorumlog_limits::Resource;
 use quorumlog_protocol::names::QUEUES_MAX;
 use tokio::time::sleep;
 

@@ -10,11 +10,11 @@ use chrono::{DateTime, NaiveDateTime};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
-use quorumlog_api::limits::{SEND_WAIT_MAX, WriteClass};
 use quorumlog_api::{
     Caller, Cause, ClientChannel, ClientRequest, Listener, Login, Outcome, Refusal, RequestKind,
     Responder, Sdk, ServerCommand,
 };
+use quorumlog_limits::{SEND_WAIT_MAX, WriteClass};
 use quorumlog_protocol::access::{Secret, signature};
 use quorumlog_protocol::grpc::{Code, Status};
 use tokio::sync::oneshot;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use hashbrown::HashSet;
 use parking_lot::Mutex;
-use quorumlog_api::limits::Admission;
 use quorumlog_api::{ClientChannel, Owner, Principal, next_id};
+use quorumlog_limits::Admission;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep_until};
 
@@ -18,8 +18,7 @@ pub(super) use self::cancellations::{Cancellations, StreamId, WatchedStream};
 use super::framing::Memory;
 use super::session::Session;
 use crate::cluster::router::Router;
-use crate::handlers::Node;
-use crate::handlers::connection_closed;
+use crate::handlers::{Node, connection_closed};
 use crate::server::handshake::Identity;
 
 /// The number of sends with an unknown result that a node remembers.

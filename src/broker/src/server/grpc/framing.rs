@@ -4,7 +4,8 @@
 //! a message announces, before any limit of the broker could count it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::stream::BoxStream;
@@ -12,7 +13,7 @@ use http_body_util::BodyExt;
 use hyper::Response;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use parking_lot::Mutex;
-use quorumlog_api::limits::{Account, BACKLOG_BYTES, LargeFramePermit, holding};
+use quorumlog_limits::{Account, BACKLOG_BYTES, LargeFramePermit, holding};
 use tokio::sync::{Notify, watch};
 use tonic::Status;
 use tonic::body::Body;

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
-use quorumlog_api::limits::Pacer;
 use quorumlog_api::{MessageType, SendRequest, TypedSend};
+use quorumlog_limits::Pacer;
 use quorumlog_protocol::grpc::{
     self, Code, Encoding, Message, Resource, Status, SystemProperties, Timestamp,
 };

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use quorumlog_api::limits::Admission;
+use quorumlog_limits::Admission;
 use quorumlog_runtime::env::{ClientListener, ClientSocket};
 use quorumlog_runtime::tasks::Tasks;
 use tokio::sync::{oneshot, watch};

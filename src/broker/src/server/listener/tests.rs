@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use quorumlog_api::limits::{Limits, Resource};
+use quorumlog_limits::{Limits, Resource};
 use quorumlog_protocol::frame::{Reply, encode_request};
 use quorumlog_protocol::header::SentExt;
 use quorumlog_runtime::env::Env;

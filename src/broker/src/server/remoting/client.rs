@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use quorumlog_api::limits::{Account, BACKLOG_BYTES, Buffers, UNRESERVED_BYTES_MAX, WriteClass};
 use quorumlog_api::{
     Cause, ClientChannel, ClientResponse, Listener, Outcome, Owner, Principal, RequestKind,
     ServerCommand,
 };
+use quorumlog_limits::{Account, BACKLOG_BYTES, Buffers, UNRESERVED_BYTES_MAX, WriteClass};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::{Frame, Reply, encode_request};
 use quorumlog_protocol::header::{FLAG_ONEWAY, Header};
@@ -142,7 +142,7 @@ impl Client {
     /// Returns a connection of an admin on loopback, without limits.
     #[cfg(test)]
     pub(crate) fn local(id: u64) -> Arc<Client> {
-        let limits = quorumlog_api::limits::Limits::new(&Default::default());
+        let limits = quorumlog_limits::Limits::new(&Default::default());
         let identity = Identity {
             id,
             peer: ([127, 0, 0, 1], 4000).into(),

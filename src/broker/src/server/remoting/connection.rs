@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_api::ClientChannel;
-use quorumlog_api::limits::{Admission, Priority};
+use quorumlog_limits::{Admission, Priority};
 use quorumlog_runtime::env::ClientSocket;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::limits::{ClaimedIdentity, LogRateLimit};
 use quorumlog_api::{
     Caller, ClientChannel, Language, Listener, Login, Outcome, Principal, Refusal, RequestKind,
     Responder, Sdk,
 };
+use quorumlog_limits::{ClaimedIdentity, LogRateLimit};
 use quorumlog_protocol::access::{Secret, signature};
 use quorumlog_protocol::codes::request as code;
 use quorumlog_protocol::frame::{Frame, Reply};

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use futures_util::future::BoxFuture;
-use quorumlog_api::limits::{
+use quorumlog_api::{ClientChannel, RequestKind};
+use quorumlog_limits::{
     Admission, ClaimedIdentity, LargeFramePermit, LogRateLimit, LoginAttempt, Pacer, Priority,
     SEND_WAIT_MAX, SendOrigin,
 };
-use quorumlog_api::{ClientChannel, RequestKind};
 use quorumlog_protocol::codes::request::SEND_BATCH_MESSAGE;
 use quorumlog_protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 use quorumlog_protocol::header::LANGUAGE_GO;

@@ -7,7 +7,7 @@
 
 use std::net::SocketAddr;
 
-use quorumlog_api::limits::LogRateLimit;
+use quorumlog_limits::LogRateLimit;
 use quorumlog_protocol::codes::request;
 use quorumlog_protocol::frame::Reply;
 use quorumlog_protocol::header::{Header, LANGUAGE_GO};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use quorumlog_api::ClientChannel;
-use quorumlog_api::limits::Pacer;
+use quorumlog_limits::Pacer;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 

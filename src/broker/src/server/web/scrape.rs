@@ -5,14 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 
-use quorumlog_api::limits::Resource;
 use quorumlog_config::{Config, WebConfig};
+use quorumlog_limits::Resource;
 use quorumlog_protocol::codes::{request, response};
-use quorumlog_protocol::grpc;
-use quorumlog_protocol::names;
+use quorumlog_protocol::{grpc, names};
 use quorumlog_store::state::counts::{Kind, SIZE_BOUNDS, Stored};
 use quorumlog_store::{SearchHint, TransactionScope};
 

@@ -13,8 +13,8 @@
 
 use std::time::Duration;
 
-use quorumlog_api::limits::ResponseMemory;
 use quorumlog_api::{ClientResponse, Outcome, Refusal, RequestKind};
+use quorumlog_limits::ResponseMemory;
 use tokio::time::{Instant, timeout};
 
 use super::PendingRead;

@@ -16,8 +16,8 @@
 
 use std::time::Duration;
 
-use quorumlog_api::limits::Permit;
 use quorumlog_api::{ClientRequest, ClientResponse, Outcome};
+use quorumlog_limits::Permit;
 use quorumlog_protocol::names::is_system_group;
 use quorumlog_raft::{NodeId, Refusal as LogRefusal};
 use tokio::time::{Instant, sleep_until};

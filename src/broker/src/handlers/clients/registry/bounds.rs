@@ -1,6 +1,6 @@
 //! Limits on the memory that heartbeats can occupy in the client registry.
 
-use quorumlog_api::limits::Exceeded;
+use quorumlog_limits::Exceeded;
 use quorumlog_protocol::body::{Heartbeat, Subscription};
 
 use crate::handlers::clients::subscription::EXPRESSION_BYTES_MAX;

@@ -5,8 +5,8 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::limits::Permit;
 use quorumlog_api::{Caller, ClientChannel};
+use quorumlog_limits::Permit;
 use quorumlog_protocol::body::{ConsumeType, MessageModel, Subscription};
 use tokio::time::Instant;
 

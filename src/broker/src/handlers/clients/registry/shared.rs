@@ -20,8 +20,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::limits::Permit;
 use quorumlog_api::{Caller, MemberCursor, MemberRecord, MembersResponse, Presence, Process};
+use quorumlog_limits::Permit;
 use quorumlog_protocol::body::Heartbeat;
 use quorumlog_raft::NodeId;
 use tokio::time::Instant;

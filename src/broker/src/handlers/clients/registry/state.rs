@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_api::limits::{Exceeded, Permit};
+use quorumlog_limits::{Exceeded, Permit};
 use quorumlog_protocol::body::{ConsumerData, Heartbeat, Subscription};
 
 use super::bounds::{ClientsError, REGISTRATION_BYTES, subscription_bytes, topic_list_bytes};

@@ -1,7 +1,7 @@
 //! Tests of group membership: heartbeats, multiple connections, unregistration and expiry.
 
 use proptest::prelude::*;
-use quorumlog_api::limits::{Limits, Resource};
+use quorumlog_limits::{Limits, Resource};
 
 use super::Location::Local;
 use super::bounds::{NAME_BYTES_MAX, TOPICS_PER_GROUP_MAX};

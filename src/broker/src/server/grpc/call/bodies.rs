@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorumlog_api::limits::{DecompressionPool, MeasuredBatch, Reservation};
+use quorumlog_limits::{DecompressionPool, MeasuredBatch, Reservation};
 use quorumlog_protocol::grpc::{Code, Message, Status};
 use quorumlog_protocol::message::{BODY_BYTES_MAX, DecompressError};
 use quorumlog_runtime::tasks::detach;

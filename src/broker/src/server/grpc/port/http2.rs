@@ -21,7 +21,7 @@ use futures_util::future::poll_immediate;
 use h2::server::Builder;
 use h2::{Ping, PingPong};
 use parking_lot::Mutex;
-use quorumlog_api::limits::{Pacer, SendOrigin};
+use quorumlog_limits::{Pacer, SendOrigin};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout};

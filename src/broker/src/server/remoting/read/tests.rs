@@ -1,5 +1,5 @@
 use futures_util::poll;
-use quorumlog_api::limits::{Limits, Resource};
+use quorumlog_limits::{Limits, Resource};
 use tokio::io::{AsyncWriteExt, duplex};
 
 use super::*;

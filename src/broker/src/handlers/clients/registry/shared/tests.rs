@@ -1,7 +1,7 @@
 //! Tests of three copies of the member records, which exchange changes by explicit steps.
 
 use quorumlog_api::Listener;
-use quorumlog_api::limits::Limits;
+use quorumlog_limits::Limits;
 use quorumlog_protocol::body::ConsumerData;
 use tokio::time::advance;
 

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorumlog_api::Owner;
 use quorumlog_protocol::frame::FRAME_BYTES_MAX;
 use quorumlog_protocol::message::{DecompressError, decompress_into, thread_time};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::pacer::Pacer;
-use crate::Owner;
 
 /// The number of owners that the pool serves at a time.
 const SHARES: usize = 2;

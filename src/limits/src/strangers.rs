@@ -9,17 +9,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_api::Owner;
 use tokio::sync::{MutexGuard, SetOnce};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::failures::{FailureBudget, Token};
 use super::quota::{Permit, Quota};
 use super::resource::Exceeded;
-use crate::Owner;
 
 /// The time in which a connection must log in. A remoting signature covers the body, so the time
 /// must suffice for a large first message on a slow link.
@@ -268,7 +269,7 @@ impl LoginAttempt<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::Limits;
+    use crate::Limits;
 
     #[tokio::test(start_paused = true)]
     async fn a_wrong_password_does_not_slow_down_the_other_users_of_a_connection() {

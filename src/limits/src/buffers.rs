@@ -11,10 +11,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_api::{Owner, RequestKind};
 use quorumlog_protocol::frame::FRAME_BYTES_MAX;
 use quorumlog_raft::NodeId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce};
@@ -23,7 +25,6 @@ use tokio::time::{Instant, timeout};
 use super::allocator::release_free_memory;
 use super::resource::Gauge;
 use super::responses::{Pool, Recipient, ResponseMemory};
-use crate::{Owner, RequestKind};
 
 /// Holdings are rounded down to this many bytes, so that most requests change no shared counter.
 const GRANULE_BYTES: u64 = 4 * 1024;
@@ -392,8 +393,8 @@ impl Drop for Account {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::Resource;
-    use crate::limits::allocator::RELEASES;
+    use crate::Resource;
+    use crate::allocator::RELEASES;
 
     const MIB: usize = 1 << 20;
 

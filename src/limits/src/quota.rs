@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use quorumlog_api::Owner;
 
 use super::resource::{Exceeded, Gauge};
-use crate::Owner;
 
 const SHARE_PER_FREE: u64 = 4;
 
@@ -128,7 +128,7 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::Resource;
+    use crate::Resource;
 
     #[test]
     fn each_owner_leaves_a_fifth_of_the_rest_to_later_owners() {

@@ -24,10 +24,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorumlog_api::Owner;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
-
-use crate::Owner;
 
 /// A response of up to this many bytes needs about as much memory as its long poll did.
 pub const UNRESERVED_BYTES_MAX: usize = 4 * 1024;

@@ -10,6 +10,9 @@
 //! - [`Strangers`] bounds the connections that have not logged in, and the rate of failed logins.
 //! - The [`Pacer`] bounds the time for which requests occupy a thread that also runs Raft.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod allocator;
 mod buffers;
 mod decompression;

@@ -11,12 +11,12 @@ use std::mem::take;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_api::Owner;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use super::quota::{Permit, Quota, is_within_share};
 use super::resource::Exceeded;
-use crate::Owner;
 
 /// A recount is due when finished writes amount to this fraction of the limit.
 const RECOUNT_DIVISOR: u64 = 50;
@@ -215,7 +215,7 @@ impl Drop for Charge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::{Gauge, Resource};
+    use crate::{Gauge, Resource};
 
     #[test]
     fn an_owner_pays_for_what_is_stored_under_its_names() {

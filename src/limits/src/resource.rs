@@ -1,9 +1,11 @@
 //! The limited resources, their usage, and the error for a limit that is reached.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use quorumlog_api::{Owner, Refusal};
 
 use super::log_rate::LogRateLimit;
-use crate::{Owner, Refusal};
 
 /// Defines [`Resource`] from a list of variants with their configuration keys and units.
 macro_rules! resources {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorumlog_api::Owner;
 use tokio::time::Instant;
 
 use super::resource::{Exceeded, Gauge};
-use crate::Owner;
 
 /// An owner may send this far ahead of its rate.
 const BURST: Duration = Duration::from_secs(1);
