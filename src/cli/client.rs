@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorumlog_broker::client::{ClientError, Connection, Connector, Request, split_addresses};
 use quorumlog_broker::handlers::status::address::{self, Expected};
 use quorumlog_broker::handlers::status::health::{GroupReport, Probe};
 use quorumlog_broker::handlers::status::report;
-use quorumlog_broker::tls::{self, SecureNet, TlsError};
+use quorumlog_client::tls::{self, SecureNet, TlsError};
+use quorumlog_client::{ClientError, Connection, Connector, Request, split_addresses};
 use quorumlog_config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
 use quorumlog_protocol::access::{Credentials, Secret};
 use quorumlog_protocol::codes::request as code;
@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 
 pub(super) use self::discovery::{ServerArgs, concurrently, only_group};
 use super::CliError;
-pub(super) use quorumlog_broker::client::{BrokerGroup, groups_of};
+pub(super) use quorumlog_client::{BrokerGroup, groups_of};
 
 /// The name server addresses of `quorumlog cluster` with its default ports.
 const NAMESRV: &str = "127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878";

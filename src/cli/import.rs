@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorumlog_broker::client::split_addresses;
 use quorumlog_broker::import::{BrokerConf, Findings, Import, RecordCounts, Report};
+use quorumlog_client::split_addresses;
 use quorumlog_migration::PLACEHOLDER_ID;
 use quorumlog_runtime::env::Env;
 use serde::Serialize;

@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::client::{ClientError, Connector, Request};
 use quorumlog_broker::handlers::status::health::NodeReport;
 use quorumlog_broker::handlers::status::report;
 use quorumlog_broker::node::role::RoleFiles;
+use quorumlog_client::{ClientError, Connector, Request};
 use quorumlog_config::{BrokerRole, Config, Inspection, Variables, promoted};
 use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::candidate_of;

@@ -8,8 +8,6 @@
 //! server     transports and listeners: remoting, gRPC and the web page
 //! handlers   request handlers and background tasks
 //! cluster    request routing, forwarding, proposing and the acknowledgement policy
-//! client     the remoting client that nodes and the CLI use
-//! tls        TLS for clients, and links that prove the cluster secret
 //! ```
 //!
 //! [`node::RunningNode`] is the entry point. `docs/internals/architecture.md` lists the other crates.
@@ -17,10 +15,8 @@
 #![warn(missing_docs, clippy::missing_errors_doc)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-pub mod client;
 mod cluster;
 pub mod handlers;
 pub mod import;
 pub mod node;
 pub mod server;
-pub mod tls;

@@ -4,7 +4,7 @@ pub(crate) mod user;
 
 use std::path::{Path, PathBuf};
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::access::plain::{self, Account};
 use quorumlog_protocol::access::wire::{self, AclInfo, EntryInfo, PolicyInfo};
 use quorumlog_protocol::access::{Pattern, password};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Once;
 use std::time::Duration;
 
-use quorumlog_broker::client::{ClientError, Connection, Request, Response};
+use quorumlog_client::{ClientError, Connection, Request, Response};
 use quorumlog_protocol::body::offsets::read_rows;
 use quorumlog_protocol::body::stats::{Progress, QueueEnds};
 use quorumlog_protocol::body::{MessageQueue, TopicSettings};

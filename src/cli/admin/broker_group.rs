@@ -8,7 +8,7 @@ pub(crate) mod settings;
 
 use std::path::{Path, PathBuf};
 
-use quorumlog_broker::client::{ClientError, Connection, Connector, Request, split_addresses};
+use quorumlog_client::{ClientError, Connection, Connector, Request, split_addresses};
 use quorumlog_config::{Config, Inspection};
 use quorumlog_migration::{self as migration, AccountsSummary, Addition};
 use quorumlog_protocol::codes::{request as code, response};

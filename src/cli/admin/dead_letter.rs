@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_broker::client::{ClientError, Request};
+use quorumlog_client::{ClientError, Request};
 use quorumlog_protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::message::{parse_offset_message_id, record_json};

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use quorumlog_broker::client::Request;
 use quorumlog_broker::handlers::placement::rules::{Obstacle, better_leaders, can_lead};
 use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
+use quorumlog_client::Request;
 use quorumlog_config::node_id;
 use quorumlog_protocol::codes::request;
 use quorumlog_raft::{NodeId, NodeName};

@@ -4,9 +4,9 @@ use std::mem::discriminant;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::client::Request;
 use quorumlog_broker::handlers::placement::rules::{StopError, copies_without, may_stop};
 use quorumlog_broker::handlers::status::health::Member;
+use quorumlog_client::Request;
 use quorumlog_protocol::codes::request;
 use serde::Serialize;
 use serde_json::json;

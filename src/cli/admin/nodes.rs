@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorumlog_broker::client::{ClientError, Request, Response};
 use quorumlog_broker::handlers::status::health::{GroupReport, Member};
+use quorumlog_client::{ClientError, Request, Response};
 use quorumlog_config::node_id;
 use quorumlog_protocol::codes::response;
 

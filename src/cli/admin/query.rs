@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
-use quorumlog_broker::client::{ClientError, Connection, QueryResult, StoredMessage, resolves_to};
+use quorumlog_client::{ClientError, Connection, QueryResult, StoredMessage, resolves_to};
 use quorumlog_protocol::message::{Record, parse_offset_message_id, property};
 use quorumlog_protocol::names::is_pending_topic;
 use serde::Serialize;

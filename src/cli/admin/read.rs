@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::client::{Pull, StoredMessage};
+use quorumlog_client::{Pull, StoredMessage};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::message::{Record, record_json};
 use quorumlog_protocol::names;

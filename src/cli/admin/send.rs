@@ -10,7 +10,7 @@ mod records;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use quorumlog_broker::client::{Connection, NewMessage};
+use quorumlog_client::{Connection, NewMessage};
 use quorumlog_protocol::message::{new_unique_key, property};
 use quorumlog_protocol::permission::PERM_WRITE;
 use quorumlog_runtime::env::Env;

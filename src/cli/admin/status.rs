@@ -14,13 +14,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quorumlog_api::{Reason, reasons};
-use quorumlog_broker::client::{ClientError, Request};
 use quorumlog_broker::handlers::status::health::{
     GroupReport, Health, Member, NodeReport, Probe, State,
 };
 use quorumlog_broker::handlers::status::report;
 use quorumlog_broker::handlers::status::settings::Comparison;
 use quorumlog_broker::handlers::status::upgrade::{Stage, Upgrade};
+use quorumlog_client::{ClientError, Request};
 use quorumlog_protocol::codes::request as code;
 
 use self::across::Across;

@@ -4,7 +4,7 @@ mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::attributes::{Scope, has_effect};
 use quorumlog_protocol::body::stats::QueueEnds;
 use quorumlog_protocol::body::{MessageQueue, TopicSettings};

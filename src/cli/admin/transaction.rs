@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::message::{offset_message_id, records};
 use quorumlog_protocol::names::TRANSACTION_GIVEN_UP_TOPIC;

@@ -4,9 +4,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::client::Request;
 use quorumlog_broker::handlers::status::health::{GroupReport, Member};
 use quorumlog_broker::handlers::status::upgrade::{Stage, Upgrade};
+use quorumlog_client::Request;
 use quorumlog_protocol::codes::request::FINALIZE_UPGRADE;
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::client::{ClientError, Request};
+use quorumlog_client::{ClientError, Request};
 use quorumlog_protocol::codes::{request, response};
 use serde::Serialize;
 

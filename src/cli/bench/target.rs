@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::client::{QueueData, Request, TopicRoute};
+use quorumlog_client::{QueueData, Request, TopicRoute};
 use quorumlog_config::PROFILE;
 use quorumlog_protocol::codes::{request, response};
 use quorumlog_protocol::permission::PERM_READ_WRITE;

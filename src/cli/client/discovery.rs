@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::client::{
-    BrokerGroup, ClientError, groups_of, merge_groups, split_addresses,
-};
+use quorumlog_client::{BrokerGroup, ClientError, groups_of, merge_groups, split_addresses};
 use quorumlog_protocol::codes::response;
 
 use super::{

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::client::{ClientError, Request};
 use quorumlog_broker::handlers::status::health::{GroupReport, State};
 use quorumlog_broker::handlers::status::report;
+use quorumlog_client::{ClientError, Request};
 use quorumlog_drills::cluster::View;
 use quorumlog_protocol::codes::request as code;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::client::{ClientError, Connection, Request};
+use quorumlog_client::{ClientError, Connection, Request};
 use quorumlog_drills::checker::{self, Options, Report};
 use quorumlog_drills::cluster::{View, agreed_leader};
 use quorumlog_drills::history::{Call, Event, Recorder, Reply, What};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use quorumlog_broker::tls::generate_secret;
+use quorumlog_client::tls::generate_secret;
 use quorumlog_config::live::Values;
 use quorumlog_config::without_key;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;
 use std::path::PathBuf;
 
-use quorumlog_broker::tls::issuer::parse_host;
+use quorumlog_client::tls::issuer::parse_host;
 use quorumlog_config::live::Values;
 use quorumlog_config::{KeyError, check_public_key, node_id};
 use serde::{Deserialize, Serialize};

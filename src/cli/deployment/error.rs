@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorumlog_broker::tls::TlsError;
+use quorumlog_client::tls::TlsError;
 use quorumlog_config::{ConfigErrors, KeyError};
 
 use crate::secure::SecureError;

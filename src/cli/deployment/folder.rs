@@ -6,8 +6,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorumlog_broker::tls::Acceptor;
-use quorumlog_broker::tls::issuer::certificate_hosts;
+use quorumlog_client::tls::Acceptor;
+use quorumlog_client::tls::issuer::certificate_hosts;
 use quorumlog_config::{IdentityFiles, KeyError, SecurityConfig, check_public_key};
 use ring::hmac;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use quorumlog_broker::tls::Acceptor;
+use quorumlog_client::tls::Acceptor;
 use quorumlog_config::{BrokerRole, Config, Copies, Inspection, Variables};
 use quorumlog_raft::log::identity_of;
 use serde::Serialize;

@@ -12,8 +12,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorumlog_broker::tls::issuer::{Authority, certificate_hosts, parse_host};
-use quorumlog_broker::tls::{TlsError, certificate_expiry, generate_secret};
+use quorumlog_client::tls::issuer::{Authority, certificate_hosts, parse_host};
+use quorumlog_client::tls::{TlsError, certificate_expiry, generate_secret};
 use quorumlog_config::{IdentityFiles, security_dir};
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use quorumlog_broker::tls::generate_secret;
+use quorumlog_client::tls::generate_secret;
 use tempfile::NamedTempFile;
 
 use crate::{CliError, CliResult};

@@ -13,7 +13,7 @@ mod read;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::client::{Connector, Request};
+use quorumlog_client::{Connector, Request};
 use quorumlog_protocol::access::wire::{self, AclInfo, UserInfo};
 use quorumlog_protocol::access::{Credentials, User, password};
 use quorumlog_protocol::body;

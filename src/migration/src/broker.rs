@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use quorumlog_broker::client::{
-    BrokerGroup, ClientError, Connection, Connector, Request, Response, decode_json,
-};
 use quorumlog_broker::import::tables::{GroupTable, OffsetTable, RequestModeTable, TopicTable};
 use quorumlog_broker::import::{BrokerConf, is_built_in, is_internal};
+use quorumlog_client::{
+    BrokerGroup, ClientError, Connection, Connector, Request, Response, decode_json,
+};
 use quorumlog_config::raw_properties;
 use quorumlog_protocol::body::offsets::read_rows;
 use quorumlog_protocol::body::stats::Progress;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::client::{Pull, Request};
 use quorumlog_broker::import::tables::Tables;
+use quorumlog_client::{Pull, Request};
 use quorumlog_protocol::body::stats::QueueEnds;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names::{self, TOOLS_GROUP};

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::body::offsets::read_rows;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names::is_retry_topic;

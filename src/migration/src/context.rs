@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
-use quorumlog_broker::client::{
+use quorumlog_client::{
     BrokerGroup, ClientError, Connector, TopicRoute, groups_of, merge_groups, split_addresses,
 };
 use tokio::sync::Mutex;

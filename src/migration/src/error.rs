@@ -1,7 +1,7 @@
 //! The reasons why a procedure stops.
 
-use quorumlog_broker::client::{ClientError, LostGroup};
 use quorumlog_broker::import::ImportError;
+use quorumlog_client::{ClientError, LostGroup};
 
 use super::handover::HandoverError;
 

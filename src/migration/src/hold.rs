@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::body;
 use quorumlog_protocol::codes::request as code;
 use tokio::time::{Instant, sleep};

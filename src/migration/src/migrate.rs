@@ -10,7 +10,7 @@
 use std::slice;
 use std::time::Duration;
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::codes::request as code;
 use quorumlog_protocol::permission::{PERM_READ, PERM_READ_WRITE};
 

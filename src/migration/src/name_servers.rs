@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_broker::client::{Connection, Connector, Request, Response, TopicRoute};
+use quorumlog_client::{Connection, Connector, Request, Response, TopicRoute};
 use quorumlog_protocol::codes::{request as code, response};
 
 use super::broker::conf_of;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::client::Pull;
 use quorumlog_broker::import::tables::Tables;
 use quorumlog_broker::import::{is_checkpoint, is_internal};
+use quorumlog_client::Pull;
 use quorumlog_protocol::names::{TIMER_TOPIC, TOOLS_GROUP};
 
 use super::backlog::{Backlog, Decisions};

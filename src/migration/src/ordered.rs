@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorumlog_broker::client::split_addresses;
+use quorumlog_client::split_addresses;
 use quorumlog_protocol::codes::request as code;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};

@@ -12,7 +12,7 @@
 
 use std::fmt;
 
-use quorumlog_broker::client::TopicRoute;
+use quorumlog_client::TopicRoute;
 use quorumlog_protocol::permission::PERM_WRITE;
 
 /// Broker groups with their numbers of write queues, such as `broker-a:4;broker-b:4`.

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::client::Request;
 use quorumlog_broker::import::tables::{RequestModeRow, Tables};
 use quorumlog_broker::import::{Catalog, DroppedAttributes, Findings, is_built_in};
+use quorumlog_client::Request;
 use quorumlog_protocol::body::TopicSettings;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names;

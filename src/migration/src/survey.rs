@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_broker::client::split_addresses;
+use quorumlog_client::split_addresses;
 use quorumlog_protocol::body::TopicSettings;
 use quorumlog_protocol::permission::{PERM_READ, PERM_READ_WRITE};
 

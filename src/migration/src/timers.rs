@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use quorumlog_broker::client::{Pull, Request};
+use quorumlog_client::{Pull, Request};
 use quorumlog_protocol::message::{Record, property};
 use quorumlog_protocol::names::{TIMER_TOPIC, TOOLS_GROUP};
 

@@ -14,13 +14,14 @@ const BROKER: &str = "src/broker/src";
 const CLI: &str = "src/cli";
 
 /// Source folders of the workspace's crates that have several modules.
-const CRATES: [&str; 13] = [
+const CRATES: [&str; 14] = [
     "raft/runtime/src",
     "raft/src",
     "src/protocol/src",
     "src/api/src",
     "src/limits/src",
     "src/config/src",
+    "src/client/src",
     "src/store/src",
     BROKER,
     "src/migration/src",

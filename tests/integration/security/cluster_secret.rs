@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorumlog_broker::tls::SecureNet;
 use quorumlog_chaos::requests::peer_handshake::{self, Hello};
+use quorumlog_client::tls::SecureNet;
 use quorumlog_config::{SecretConfig, SecurityConfig};
 use quorumlog_drills::simulator;
 use quorumlog_drills::wire::{HeaderKind, Identity};

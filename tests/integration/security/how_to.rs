@@ -73,7 +73,7 @@ fn log_in(cluster: &Cluster) {
     let admin = client.credentials.unwrap();
     Identity::set_for_thread(Identity {
         signer: Some(Signer::new(&admin.username, admin.password.expose())),
-        tls: Some(quorumlog_broker::tls::connector(&client.tls.unwrap()).unwrap()),
+        tls: Some(quorumlog_client::tls::connector(&client.tls.unwrap()).unwrap()),
     });
 }
 
@@ -255,6 +255,6 @@ fn a_missing_security_directory_leaves_no_server_open() {
     assert!(node.auth.authenticates && node.auth.authorizes);
     for security in [node, NameServerConfig::parse(text, "f").unwrap().security] {
         assert!(security.enforces_secret() && security.server_tls.mode == TlsMode::Enforcing);
-        assert!(quorumlog_broker::tls::Acceptor::new(&security).is_err());
+        assert!(quorumlog_client::tls::Acceptor::new(&security).is_err());
     }
 }

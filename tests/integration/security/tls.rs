@@ -73,7 +73,7 @@ impl Authority {
         };
         Identity {
             signer: None,
-            tls: Some(quorumlog_broker::tls::connector(&config).unwrap()),
+            tls: Some(quorumlog_client::tls::connector(&config).unwrap()),
         }
     }
 }

@@ -118,7 +118,7 @@ pub enum StartError {
     },
     /// A certificate or the cluster secret cannot be read.
     #[error(transparent)]
-    Tls(#[from] crate::tls::TlsError),
+    Tls(#[from] quorumlog_client::tls::TlsError),
     /// The log, the store or Raft failed to start.
     #[error(transparent)]
     Raft(#[from] quorumlog_raft::StartError),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quorumlog_api::Listener;
+use quorumlog_client::tls::Acceptor;
 use quorumlog_config::Config;
 use quorumlog_runtime::env::Ports;
 use quorumlog_runtime::tasks::Tasks;
@@ -21,7 +22,6 @@ use crate::server::gateway::Gateway;
 use crate::server::grpc;
 use crate::server::listener::{self, BoundPort, ListenError};
 use crate::server::web::{self, Site};
-use crate::tls::Acceptor;
 
 /// Returns the client ports that a node needs, each with its configuration key.
 pub fn client_ports(config: &Config) -> Vec<(&'static str, u16, Listener)> {

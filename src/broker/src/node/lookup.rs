@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_client::{ClientError, ClusterInfo, Connection, Connector, Request};
 use quorumlog_config::Config;
 use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::group::{Process, Registered, Roster, RosterSource};
@@ -15,7 +16,6 @@ use quorumlog_runtime::env::Env;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use crate::client::{ClientError, ClusterInfo, Connection, Connector, Request};
 use crate::handlers::IDENTIFY;
 use crate::handlers::naming::{ALLOWS_PARTIAL, WAS_REPLICATED};
 

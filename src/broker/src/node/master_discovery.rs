@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_client::{ClientError, Connector, Request};
 use quorumlog_config::Config;
 use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::group::{Process, Roster};
@@ -22,7 +23,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::error::StartError;
 use super::lookup::Lookup;
-use crate::client::{ClientError, Connector, Request};
 use crate::handlers::{Node, exchange};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

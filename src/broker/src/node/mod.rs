@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorumlog_client::tls::{SecureNet, TlsError};
 use quorumlog_config::Config;
 use quorumlog_raft::group::{OnFatal, StartRole, exit_process};
 use quorumlog_raft::{Group, Level, LogReader, RaftConfig, StateMachine};
@@ -53,7 +54,6 @@ use crate::cluster::router::peer_slot::PeerSlot;
 use crate::handlers::Node;
 use crate::handlers::context::long_poll::LongPolls;
 use crate::handlers::status::witness::{Witness, WitnessSlot};
-use crate::tls::{SecureNet, TlsError};
 
 /// Time limit of [`RunningNode::shutdown`].
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

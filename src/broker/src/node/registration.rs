@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_client::{ClientError, Connection, Connector, Request};
 use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::Role;
 use quorumlog_runtime::tasks::Spawner;
@@ -15,7 +16,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::lookup::version_request;
-use crate::client::{ClientError, Connection, Connector, Request};
 use crate::cluster::wait_for_change;
 use crate::handlers::Node;
 use crate::handlers::naming::{

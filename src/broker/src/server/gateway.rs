@@ -4,11 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_client::tls::Acceptor;
 use quorumlog_config::{Access, Config};
 use quorumlog_limits::{Admission, Limits};
 use tokio::sync::watch;
-
-use crate::tls::Acceptor;
 
 /// The rules under which the client ports accept and keep connections.
 pub struct Gateway {

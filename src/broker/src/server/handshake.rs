@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use futures_util::FutureExt;
 use quorumlog_api::{Principal, next_id};
+use quorumlog_client::tls::{Accepted, Acceptor, Transport};
 use quorumlog_limits::{Admission, LogRateLimit};
 use quorumlog_runtime::env::ClientSocket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader};
@@ -13,7 +14,6 @@ use tokio::time::{Instant, timeout_at};
 use super::gateway::Gateway;
 use super::probe;
 use super::proxy::read_header;
-use crate::tls::{Accepted, Acceptor, Transport};
 
 /// The size of the buffer for the first bytes of a connection. Larger reads bypass the buffer.
 const PREFIX_BYTES: usize = 16;

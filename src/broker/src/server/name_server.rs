@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use quorumlog_api::{Listener, Login, Outcome, RequestKind};
+use quorumlog_client::tls::{Acceptor, TlsError};
 use quorumlog_config::NameServerConfig;
 use quorumlog_limits::Limits;
 use quorumlog_protocol::frame::{Frame, Reply};
@@ -23,7 +24,6 @@ use crate::cluster::endpoint::{Audience, Endpoints, Handler, Prepared};
 use crate::cluster::request::Request;
 use crate::cluster::router::pauses::Pauses;
 use crate::handlers::naming::{NameServer, Standalone, common_endpoints, expire_brokers};
-use crate::tls::{Acceptor, TlsError};
 
 /// The state and the request table of a name server.
 pub struct Service {

@@ -3,8 +3,8 @@
 //! A password is generated or read from standard input. It is never an argument, because other
 //! users of the machine can read arguments.
 
-use quorumlog_broker::client::Request;
-use quorumlog_broker::tls::generate_secret;
+use quorumlog_client::Request;
+use quorumlog_client::tls::generate_secret;
 use quorumlog_protocol::access::wire::UserInfo;
 use quorumlog_protocol::access::{Secret, password};
 use quorumlog_protocol::body;

@@ -1,6 +1,6 @@
 //! `quorumlog retention` and `quorumlog replica`: remove expired messages and lost replicas.
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::codes::request as code;
 use serde_json::json;
 

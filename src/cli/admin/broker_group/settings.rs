@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_config::live::{OVERRIDDEN, Values, as_properties, check_changes};
 use quorumlog_config::raw_properties;
 use quorumlog_protocol::codes::request as code;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 use serde_json::Value;

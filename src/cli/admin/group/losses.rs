@@ -1,6 +1,6 @@
 //! The part of `quorumlog group lag` that shows the unread messages that retention has deleted.
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::body::stats::DeletedUnread;
 use quorumlog_protocol::codes::request as code;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorumlog_api::reasons;
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::attributes::{self, KEEP_UNREAD, PRIORITY_FACTOR, Scope, has_effect};
 use quorumlog_protocol::body::connections::CONFLICTING_TOPICS;
 use quorumlog_protocol::body::groups::GroupSettings;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::body::MessageQueue;
 use quorumlog_protocol::body::stats::{Progress, QueueEnds};
 use quorumlog_protocol::codes::request as code;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use quorumlog_api::AckStatus;
-use quorumlog_broker::client::{NewMessage, SendError};
+use quorumlog_client::{NewMessage, SendError};
 use quorumlog_protocol::message::property;
 use serde::Serialize;
 use serde_json::json;

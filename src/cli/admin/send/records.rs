@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_broker::client::NewMessage;
+use quorumlog_client::NewMessage;
 use quorumlog_protocol::message::{
     JsonRecord, SYS_FLAG_PREPARED, SYS_FLAG_TRANSACTION_MASK, property,
 };

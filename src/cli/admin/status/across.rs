@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_migration::differences::{Comparison, Difference};
 use quorumlog_protocol::codes::request as code;
 

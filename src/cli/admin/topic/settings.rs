@@ -2,7 +2,7 @@
 //!
 //! RocketMQ's request replaces all settings, so an update reads them from each broker group first.
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_protocol::attributes::{MESSAGE_TYPE, PRIORITY};
 use quorumlog_protocol::body::TopicSettings;
 use quorumlog_protocol::codes::request as code;

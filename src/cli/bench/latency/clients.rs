@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
-use quorumlog_broker::tls;
+use quorumlog_client::tls;
 use quorumlog_runtime::env::PeerStream;
 use socket2::SockRef;
 use tokio::net::TcpStream;

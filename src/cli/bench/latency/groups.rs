@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlog_broker::client::{ClientError, Connection, Pull, Request};
+use quorumlog_client::{ClientError, Connection, Pull, Request};
 use quorumlog_protocol::codes::request;
 
 use super::consumer::Consumer;

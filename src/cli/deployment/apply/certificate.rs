@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorumlog_broker::tls::Validity;
+use quorumlog_client::tls::Validity;
 
 use super::error::ApplyError;
 use super::machines::Host;

@@ -27,7 +27,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
-use quorumlog_broker::client::Connector;
+use quorumlog_client::Connector;
 use quorumlog_config::ClientConfig;
 
 pub(crate) use self::restore::RestoreArgs;
@@ -119,7 +119,7 @@ fn connector_of_admin(folder: &Folder) -> Result<Connector, CliError> {
         tls: config
             .tls
             .as_ref()
-            .map(quorumlog_broker::tls::connector)
+            .map(quorumlog_client::tls::connector)
             .transpose()
             .map_err(CliError::of)?,
         ..Identity::default()

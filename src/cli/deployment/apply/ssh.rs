@@ -12,8 +12,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorumlog_broker::client::{ClientError, Connection, Connector, Request};
 use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_client::{ClientError, Connection, Connector, Request};
 use quorumlog_config::live::{OVERRIDDEN, Values};
 use quorumlog_config::raw_properties;
 use quorumlog_protocol::codes::request as code;

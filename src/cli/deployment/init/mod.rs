@@ -11,7 +11,7 @@ pub(super) mod tests;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use quorumlog_broker::tls::generate_secret;
+use quorumlog_client::tls::generate_secret;
 use quorumlog_config::live::{Values, as_properties};
 use quorumlog_config::{KeyError, TlsMode, check_public_key};
 

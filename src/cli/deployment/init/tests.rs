@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use clap::Parser;
-use quorumlog_broker::tls::certificate_covers;
+use quorumlog_client::tls::certificate_covers;
 use quorumlog_config::{ClientConfig, Config, TlsMode, raw_properties};
 use tempfile::TempDir;
 

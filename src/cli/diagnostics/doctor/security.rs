@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use quorumlog_broker::tls::{Acceptor, SecureNet, certificate_covers, certificate_expiry};
+use quorumlog_client::tls::{Acceptor, SecureNet, certificate_covers, certificate_expiry};
 use quorumlog_config::{Config, TlsMode, password_files};
 use quorumlog_runtime::env::{Env, HANDSHAKE_FAILED};
 use tokio::runtime::Builder;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_broker::client::{Connector, Request, Response};
+use quorumlog_client::{Connector, Request, Response};
 use quorumlog_protocol::access::plain;
 use quorumlog_protocol::access::wire::{self, AclInfo, UserInfo};
 use quorumlog_protocol::codes::request as code;

@@ -2,7 +2,7 @@
 
 mod fixture;
 
-use quorumlog_broker::client::Request;
+use quorumlog_client::Request;
 use quorumlog_migration::{self as migration, MoveError};
 
 use self::fixture::{Client, NEW, OLD, Site, TOPIC, put_topic};

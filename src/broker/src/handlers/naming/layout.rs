@@ -11,18 +11,17 @@ use quorumlog_api::{
     Cause, ClientResponse, GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse, Outcome,
     RecallRequest, Refusal,
 };
+use quorumlog_client::{ClientError, Request as Remote};
 use quorumlog_protocol::body::RouteBroker;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names::QUEUES_MAX;
 use quorumlog_protocol::permission::{PERM_READ, PERM_WRITE};
 use tokio::time::{Instant, timeout};
 
-use super::Naming;
 use super::endpoints::{ALLOWS_PARTIAL, GRPC_ADDRESSES, GRPC_REACHABLE, final_if};
-use super::local_group;
 use super::queues::{ANSWER_WITHIN, connector, other_groups};
 use super::server::NameServer;
-use crate::client::{ClientError, Request as Remote};
+use super::{Naming, local_group};
 use crate::cluster::endpoint::{Endpoint, client};
 use crate::cluster::request::Request;
 use crate::handlers::context::attributes::message_types;

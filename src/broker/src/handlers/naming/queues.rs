@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use quorumlog_client::{ClientError, Connector, TopicRoute};
 use quorumlog_protocol::body::{MessageQueue, RouteBroker};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::names::QUEUES_MAX;
@@ -13,7 +14,6 @@ use tokio::time::timeout;
 
 use super::Naming;
 use super::rule::group_of;
-use crate::client::{ClientError, Connector, TopicRoute};
 
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorumlog_client::{ClientError, ClusterInfo, Request};
 use quorumlog_protocol::codes::request as code;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,7 +19,6 @@ use super::Naming;
 use super::endpoints::{ALLOWS_PARTIAL, LOCAL_GROUP};
 use super::queues::{ANSWER_WITHIN, connector};
 use super::rule::{LEADER_ID, group_of};
-use crate::client::{ClientError, ClusterInfo, Request};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time after which a wait is logged.

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorumlog_api::{Names, reasons};
+use quorumlog_client::{ClientError, Connector, Request};
 use quorumlog_config::{AddressCheck, Config};
 use quorumlog_protocol::codes::request::GET_BROKER_RUNTIME_INFO;
 use quorumlog_protocol::codes::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED};
 use tokio::time::{Instant, sleep};
 
 use super::health::{AddressReport, FIELD, GroupReport, NodeReport, Probe};
-use crate::client::{ClientError, Connector, Request};
 use crate::handlers::context::Context;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

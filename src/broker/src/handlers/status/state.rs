@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::UNIX_EPOCH;
 
 use parking_lot::{Mutex, RwLock};
+use quorumlog_client::tls::Acceptor;
 
 use super::address::AddressWatch;
 use super::backlog::WitnessSpaces;
@@ -12,7 +13,6 @@ use super::health::BackupStatus;
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::retention::Retention;
-use crate::tls::Acceptor;
 
 /// The findings of leader placement.
 #[derive(Clone, Debug, Default)]

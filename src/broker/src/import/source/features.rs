@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use quorumlog_client::decode_json;
 use serde_json::Value;
 
 use super::conf::BrokerConf;
 use super::files::{list, read_small};
-use crate::client::decode_json;
 use crate::import::error::{Findings, ImportError};
 
 const METADATA: &str = "metadata in RocksDB";

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use bytes::Buf;
+use quorumlog_client::decode_json;
 use quorumlog_protocol::names::SELF_TEST_TOPIC;
 use serde::de::DeserializeOwned;
 
 use super::conf::BrokerConf;
 use super::files::read_small;
-use crate::client::decode_json;
 use crate::import::error::{Findings, ImportError};
 use crate::import::tables::{OffsetTable, Tables, TopicTable};
 

@@ -1,11 +1,11 @@
 //! Start and shutdown of a node.
 
 use futures_util::future::join_all;
+use quorumlog_client::Connector;
 use quorumlog_runtime::env::{Files, Net};
 
 use super::group::{Mode, member};
 use super::*;
-use crate::client::Connector;
 use crate::node::StartError;
 
 async fn start(

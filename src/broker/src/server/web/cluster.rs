@@ -16,6 +16,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorumlog_api::{Reason, reasons};
+use quorumlog_client::{ClientError, Connector, Request};
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names::FRONT;
 use quorumlog_runtime::tasks::detach;
@@ -24,7 +25,6 @@ use tokio::sync::Mutex;
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client::{ClientError, Connector, Request};
 use crate::handlers::Node;
 use crate::handlers::status::health::{GroupReport, Member, State};
 use crate::handlers::status::report;

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::{Request, StatusCode, header};
 use quorumlog_api::Caller;
+use quorumlog_client::tls::Transport;
 use quorumlog_protocol::access::{Actions, Denied, Grant, Kind, Secret};
 
 use super::query::Query;
@@ -13,7 +14,6 @@ use crate::cluster::endpoint::authorizer::Authorizer;
 use crate::cluster::endpoint::needs;
 use crate::handlers::Node;
 use crate::server::audit;
-use crate::tls::Transport;
 
 const REQUEST: &str = "HTTP";
 

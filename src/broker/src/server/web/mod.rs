@@ -27,6 +27,7 @@ use std::time::Duration;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorumlog_client::tls::{Accepted, Acceptor, Transport};
 use quorumlog_config::WebConfig;
 use quorumlog_runtime::env::real::bound_socket;
 use quorumlog_runtime::tasks::{Spawner, Tasks};
@@ -39,7 +40,6 @@ use self::login::Visitor;
 pub use self::paths::Site;
 use self::slots::{Slot, Slots};
 use super::listener::{ACCEPT_PAUSE, ListenError, keeps_descriptor_reserve};
-use crate::tls::{Accepted, Acceptor, Transport};
 
 /// Number of connections that are accepted before they get the chance to read their requests.
 const ACCEPT_BATCH: usize = 16;

@@ -12,6 +12,7 @@ use std::time::UNIX_EPOCH;
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, header};
 use quorumlog_api::{Caller, Reason, reasons};
+use quorumlog_client::tls::{Accepted, Acceptor, Transport};
 use quorumlog_config::WebConfig;
 use quorumlog_runtime::env::PeerStream;
 use serde::Serialize;
@@ -32,7 +33,6 @@ use crate::handlers::status::health::{GroupReport, State};
 use crate::handlers::status::report;
 use crate::handlers::status::witness::Witness;
 use crate::server::witness::{NO_CLIENTS, NO_USERS};
-use crate::tls::{Accepted, Acceptor, Transport};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
+use quorumlog_client::tls::Acceptor;
 use quorumlog_config::{Config, WebConfig};
 use quorumlog_limits::Resource;
 use quorumlog_protocol::codes::{request, response};
@@ -27,7 +28,6 @@ use crate::handlers::status::health::{
 use crate::handlers::status::settings::Comparison;
 use crate::handlers::status::warnings;
 use crate::server::audit;
-use crate::tls::Acceptor;
 
 const STORAGE: Labels<'_> = &[("storage_medium", "disk"), ("storage_type", "local")];
 /// Number of counters per topic and message type: messages, bytes, timer messages, and one counter

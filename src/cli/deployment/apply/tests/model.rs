@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use quorumlog_broker::client::ClientError;
 use quorumlog_broker::handlers::placement::rules::may_stop;
 use quorumlog_broker::handlers::status::health::{
     GroupReport, Member, NodeReport, ProtectionReport, State,
 };
-use quorumlog_broker::tls::Validity;
+use quorumlog_client::ClientError;
+use quorumlog_client::tls::Validity;
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
 use quorumlog_protocol::codes::response;

@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{self, Poll};
 
 use futures_util::future::BoxFuture;
-use quorumlog_broker::client::Connector;
-use quorumlog_broker::tls::SecureNet;
+use quorumlog_client::Connector;
+use quorumlog_client::tls::SecureNet;
 use quorumlog_config::{Config, Inspection};
 use quorumlog_drills::cluster::Deployment;
 use quorumlog_drills::simulator;

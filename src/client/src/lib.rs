@@ -7,6 +7,9 @@
 //! The drills in `chaos/drills` have a separate client, so that their checks do not depend on the
 //! broker's codec.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod calls;
 mod connection;
 mod error;
@@ -14,6 +17,7 @@ mod exchange;
 mod groups;
 mod route;
 mod send;
+pub mod tls;
 
 pub use calls::{Pull, PullResult, QueryResult, StoredMessage};
 pub use connection::{Connection, Connector, resolves_to, split_addresses};

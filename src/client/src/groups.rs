@@ -101,7 +101,7 @@ pub fn merge_groups(listed: impl Iterator<Item = BrokerGroup>) -> Vec<BrokerGrou
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::split_addresses;
+    use crate::split_addresses;
 
     #[test]
     fn a_group_is_lost_only_if_no_name_server_has_its_address() {

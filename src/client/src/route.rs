@@ -94,7 +94,11 @@ impl Connection {
 
 impl ClusterInfo {
     /// Decodes the response to `GET_BROKER_CLUSTER_INFO`, whose body is not standard JSON.
-    pub(crate) fn of(reply: &Response) -> Result<ClusterInfo, ClientError> {
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Malformed`] if the body is no such table.
+    pub fn of(reply: &Response) -> Result<ClusterInfo, ClientError> {
         let lost = reply.ext.text("lostBrokers").unwrap_or_default().split(',');
         let lost = lost.filter_map(|entry| entry.rsplit_once('/'));
         Ok(ClusterInfo {
