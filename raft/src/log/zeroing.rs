@@ -17,7 +17,7 @@ use crate::types::NodeId;
 
 const BLOCK: u64 = DIRECT_BLOCK as u64;
 /// The usual size of one write of zeros, in bytes. It delays one batch, by the time of its transfer.
-const ZEROING_BYTES: u64 = 512 << 10;
+const ZEROING_BYTES: u64 = 384 << 10;
 /// Zeros double the written bytes. They save time only up to this mean size of a batch, in bytes.
 const SMALL_BATCH_BYTES: u64 = 64 << 10;
 /// The inverse weight of the newest batch in the moving average.
