@@ -7,14 +7,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorumlog_broker::handlers::status::address::{self, Expected};
-use quorumlog_broker::handlers::status::health::{GroupReport, Probe};
-use quorumlog_broker::handlers::status::report;
+use quorumlog_client::status::{self, Expected, GroupReport, Probe};
 use quorumlog_client::tls::{self, SecureNet, TlsError};
-use quorumlog_client::{ClientError, Connection, Connector, Request, split_addresses};
+use quorumlog_client::{ClientError, Connection, Connector, split_addresses};
 use quorumlog_config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
 use quorumlog_protocol::access::{Credentials, Secret};
-use quorumlog_protocol::codes::request as code;
 use quorumlog_runtime::env::{Env, Net};
 use tokio_rustls::TlsConnector;
 
@@ -192,7 +189,7 @@ pub(super) fn probe(connector: &Connector, address: &str, group: &GroupReport) -
         group: group.own().map_or("", |own| &own.group),
         log_id: group.own().and_then(|own| own.log_id),
     };
-    let result = block_on(address::probe(connector, address, expected));
+    let result = block_on(status::probe(connector, address, expected));
     result.unwrap_or_else(|error| Probe::Failed(error.to_string()))
 }
 
@@ -202,7 +199,6 @@ pub(super) fn group_report(
     address: &str,
 ) -> Result<GroupReport, RequestError> {
     call_with(connector, address, async |node| {
-        let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "group");
-        node.call(&request).await?.json()
+        node.ask(&status::group_report()).await
     })
 }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorumlog_broker::import::{BrokerConf, Findings, Import, RecordCounts, Report};
+use quorumlog_broker::import::{Findings, Import, RecordCounts, Report, load_conf};
+use quorumlog_client::rocketmq::BrokerConf;
 use quorumlog_client::split_addresses;
 use quorumlog_migration::PLACEHOLDER_ID;
 use quorumlog_runtime::env::Env;
@@ -58,7 +59,7 @@ struct ImportOutput<'a> {
 pub(crate) fn run(args: &ImportArgs) -> CliResult {
     let config = load(&args.config)?;
     let import = Import {
-        conf: BrokerConf::load(&args.from).map_err(CliError::of)?,
+        conf: load_conf(&args.from).map_err(CliError::of)?,
         dirs: args.from_dir.clone(),
         excluded: args.exclude_topic.clone(),
         accepted: args.accept_loss.clone(),

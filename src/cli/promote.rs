@@ -14,12 +14,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::handlers::status::health::NodeReport;
-use quorumlog_broker::handlers::status::report;
 use quorumlog_broker::node::role::RoleFiles;
-use quorumlog_client::{ClientError, Connector, Request};
+use quorumlog_client::status::{self, NodeReport};
+use quorumlog_client::{ClientError, Connector};
 use quorumlog_config::{BrokerRole, Config, Inspection, Variables, promoted};
-use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::candidate_of;
 use quorumlog_raft::log::{Vote, identity_of, vote_of};
 use quorumlog_runtime::env::Env;
@@ -290,9 +288,7 @@ async fn runtime_info(
 }
 
 async fn node_report(connector: &Connector, address: &str) -> Result<NodeReport, ClientError> {
-    let broker = connector.connect(address).await?;
-    let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "node");
-    broker.call(&request).await?.json()
+    connector.ask(address, &status::node_report()).await
 }
 
 /// Waits until the broker serves as the master, and returns its report. Meanwhile prints each new

@@ -4,12 +4,10 @@ pub(crate) mod user;
 
 use std::path::{Path, PathBuf};
 
-use quorumlog_client::Request;
+use quorumlog_client::admin;
 use quorumlog_protocol::access::plain::{self, Account};
 use quorumlog_protocol::access::wire::{self, AclInfo, EntryInfo, PolicyInfo};
 use quorumlog_protocol::access::{Pattern, password};
-use quorumlog_protocol::body;
-use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 use serde_json::json;
 
@@ -124,11 +122,9 @@ fn rows(acls: &[AclInfo]) -> Vec<EntryRow> {
 
 fn entries(broker: &Broker, name: Option<&str>) -> Result<Vec<EntryRow>, CliError> {
     let Some(name) = name else {
-        let all: Option<Vec<_>> = user::fetch(broker, &Request::new(code::AUTH_LIST_ACL))?;
-        return Ok(rows(&all.unwrap_or_default()));
+        return Ok(rows(&broker.submit(&admin::acls())?));
     };
-    let request = Request::new(code::AUTH_GET_ACL).with("subject", wire::subject(name));
-    Ok(rows(user::fetch(broker, &request)?.as_slice()))
+    Ok(rows(broker.submit(&admin::acl(name))?.as_slice()))
 }
 
 fn list(cluster: &Cluster, name: Option<&str>) -> Result<(), CliError> {
@@ -142,12 +138,6 @@ fn print_entries(cluster: &Cluster, name: Option<&str>) -> Result<(), CliError> 
         rows.extend(own.into_iter().map(|row| cluster.row(broker, row)));
     }
     cluster.print(&rows, &cluster.table(&COLUMNS, &rows, "no policy entries"))
-}
-
-/// Adds all entries of `acl` in one atomic change.
-fn add(broker: &Broker, acl: &AclInfo) -> Result<(), CliError> {
-    let request = Request::new(code::AUTH_UPDATE_ACL).with("subject", &acl.subject);
-    broker.submit(&request.with_body(body::json(acl)))
 }
 
 fn put(args: &EntryArgs, decision: &str) -> Result<(), CliError> {
@@ -165,7 +155,7 @@ fn put(args: &EntryArgs, decision: &str) -> Result<(), CliError> {
         }],
     };
     args.common.change(|cluster| {
-        cluster.apply(|broker| add(broker, &acl))?;
+        cluster.apply(|broker| broker.submit(&admin::update_acl(&acl)))?;
         print_entries(cluster, Some(&args.user))
     })
 }
@@ -186,11 +176,8 @@ fn remove(cluster: &Cluster, name: &str, resource: &str, confirm: Confirm) -> Re
     }
     cluster.apply_to(&mut found, |broker, rows| {
         rows.iter().try_for_each(|row| {
-            let request = Request::new(code::AUTH_DELETE_ACL)
-                .with("subject", wire::subject(name))
-                .with("policyType", output::cell(&json!(row.policy)))
-                .with("resource", resource);
-            broker.submit(&request)
+            let policy = output::cell(&json!(row.policy));
+            broker.submit(&admin::delete_acl_entry(name, &policy, resource))
         })
     })?;
     print_entries(cluster, Some(name))
@@ -249,13 +236,12 @@ fn import(file: &Path, confirm: Confirm, common: &Common) -> Result<(), CliError
 
 fn create(broker: &Broker, account: &Account, acl: &AclInfo) -> Result<(), CliError> {
     // The request succeeds if an identical user exists, and never changes a user.
-    let request = user::request(code::AUTH_CREATE_USER, &account.name, &account.info());
-    broker.submit(&request.with(password::ALLOW_WEAK, true))?;
+    broker.submit(&admin::create_user(&account.name, &account.info(), true))?;
     // The entries of an earlier import may allow more than the file does now.
-    broker.submit(&Request::new(code::AUTH_DELETE_ACL).with("subject", &acl.subject))?;
+    broker.submit(&admin::delete_acl(&account.name))?;
     if acl.policies.is_empty() {
         Ok(())
     } else {
-        add(broker, acl)
+        broker.submit(&admin::update_acl(acl))
     }
 }

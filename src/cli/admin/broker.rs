@@ -4,14 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Once;
 use std::time::Duration;
 
-use quorumlog_client::{ClientError, Connection, Request, Response};
-use quorumlog_protocol::body::offsets::read_rows;
+use quorumlog_client::{Call, ClientError, Connection, LastKnown, admin};
 use quorumlog_protocol::body::stats::{Progress, QueueEnds};
 use quorumlog_protocol::body::{MessageQueue, TopicSettings};
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::codes::response;
 use quorumlog_protocol::names;
 use quorumlog_protocol::remarks::RemarkCause;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
@@ -54,10 +52,7 @@ impl Broker {
             let opened = runtime.block_on(async {
                 let connection = client::connector(CONNECT_TIMEOUT).connect(address).await?;
                 // Any response shows that the node is alive. The user may lack this right.
-                match connection
-                    .call(&Request::new(code::GET_BROKER_CONFIG))
-                    .await
-                {
+                match connection.ask(&admin::broker_conf()).await {
                     Ok(_)
                     | Err(ClientError::Code {
                         code: response::NO_PERMISSION,
@@ -117,68 +112,32 @@ impl Broker {
         format!("{address}: {error}. Check the cluster with `quorumlog status`")
     }
 
-    pub fn call(&self, request: Request) -> Result<Response, CliError> {
-        self.execute(async |node| node.call(&request).await)
+    pub fn ask<T>(&self, call: &Call<T>) -> Result<T, CliError> {
+        self.execute(async |node| node.ask(call).await)
     }
 
-    /// Sends a request, and returns `None` if the response has the code `absent`.
-    pub fn find(&self, request: Request, absent: i32) -> Result<Option<Response>, CliError> {
-        self.execute(async |node| match node.call(&request).await {
-            Err(ClientError::Code { code, .. }) if code == absent => Ok(None),
-            reply => reply.map(Some),
+    /// Sends a call that needs admin rights, to the other nodes too if this node denies it.
+    pub fn submit<T>(&self, call: &Call<T>) -> Result<T, CliError> {
+        let ask = async |node: &Connection| node.ask(call).await;
+        let connector = client::connector(2 * CONNECT_TIMEOUT);
+        self.execute(async |node| {
+            connector
+                .retry_denied(ask(node).await, &self.group.addresses, ask)
+                .await
         })
     }
 
-    /// Runs a request that needs admin rights. After `NO_PERMISSION` the request is retried on the
-    /// other nodes, because a node on this machine accepts it without `adminWhitelist`.
-    pub fn change<T>(
-        &self,
-        request: impl AsyncFn(&Connection) -> Result<T, ClientError>,
-    ) -> Result<T, CliError> {
-        let mut done = self.runtime.block_on(request(&self.connection));
-        for node in &self.group.addresses {
-            if let Err(ClientError::Code {
-                code: response::NO_PERMISSION,
-                ..
-            }) = done
-            {
-                match client::call_first(node, 2 * CONNECT_TIMEOUT, &request)
-                    .map_err(|error| error.source)
-                {
-                    Err(ClientError::Connect { .. }) => {}
-                    other => done = other,
-                }
-            }
-        }
-        self.execute(async |_| done)
-    }
-
-    /// Like [`Broker::change`], for a request whose response has no content.
-    pub fn submit(&self, request: &Request) -> Result<(), CliError> {
-        self.change(async |node| node.call(request).await.map(drop))
-    }
-
-    /// Sends a request and decodes the field `name` of the JSON response body.
-    pub fn member<T: DeserializeOwned>(&self, request: Request, name: &str) -> Result<T, CliError> {
-        let mut body: Value =
-            serde_json::from_slice(&self.call(request)?.body).map_err(unreadable)?;
-        serde_json::from_value(body.get_mut(name).map(Value::take).unwrap_or_default())
-            .map_err(unreadable)
-    }
-
     pub fn find_topic(&self, name: &str) -> Result<Option<TopicSettings>, CliError> {
-        let request = Request::new(code::GET_TOPIC_CONFIG).with("topic", name);
-        let found = self.find(request, response::TOPIC_NOT_EXIST)?;
-        found
-            .map(|reply| serde_json::from_slice(&reply.body).map_err(unreadable))
-            .transpose()
+        self.ask(&admin::topic(name))
     }
 
     /// Returns the sorted names of all topics.
     pub fn topics(&self) -> Result<Vec<String>, CliError> {
-        let request = Request::new(code::GET_ALL_TOPIC_CONFIG);
-        let topics: BTreeMap<String, Value> = self.member(request, "topicConfigTable")?;
-        Ok(topics.into_keys().collect())
+        Ok(self
+            .ask(&admin::topics())?
+            .topic_config_table
+            .into_keys()
+            .collect())
     }
 
     /// Returns the sorted names of all consumer groups, except RocketMQ's system groups.
@@ -189,17 +148,12 @@ impl Broker {
 
     /// Returns RocketMQ's `SubscriptionGroupConfig` of every group, by its name.
     pub fn group_configs(&self) -> Result<BTreeMap<String, Value>, CliError> {
-        let request = Request::new(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG);
-        self.member(request, "subscriptionGroupTable")
+        Ok(self.ask(&admin::groups())?.subscription_group_table)
     }
 
     /// Returns RocketMQ's `ConsumerConnection` of a group, or null if no consumer is connected.
     pub fn consumer_connections(&self, group: &str) -> Result<Value, CliError> {
-        let request = Request::new(code::GET_CONSUMER_CONNECTION_LIST).with("consumerGroup", group);
-        match self.find(request, response::CONSUMER_NOT_ONLINE)? {
-            Some(reply) => serde_json::from_slice(&reply.body).map_err(unreadable),
-            None => Ok(Value::Null),
-        }
+        Ok(self.ask(&admin::consumers(group))?.unwrap_or_default())
     }
 
     /// Returns a group's number of connected consumers, and whether they use broadcasting mode.
@@ -212,14 +166,12 @@ impl Broker {
     }
 
     pub fn queues(&self, topic: &str) -> Result<Vec<(MessageQueue, QueueEnds)>, CliError> {
-        self.rows(Request::new(code::GET_TOPIC_STATS_INFO).with("topic", topic))
+        self.last_known(&admin::queues(topic))
     }
 
     /// Returns the offset of the first message in a queue that was stored at or after `ms`.
     pub fn offset_at(&self, topic: &str, queue_id: i32, ms: i64) -> Result<i64, CliError> {
-        let search = Request::new(code::SEARCH_OFFSET_BY_TIMESTAMP).with("topic", topic);
-        let found = self.call(search.with("queueId", queue_id).with("timestamp", ms))?;
-        found.number("offset").map_err(unreadable)
+        self.ask(&admin::offset_at(topic, queue_id, ms))
     }
 
     /// Returns a group's offsets per queue in `topic`, or in all topics that the group consumes.
@@ -228,8 +180,7 @@ impl Broker {
         group: &str,
         topic: Option<&str>,
     ) -> Result<Vec<(MessageQueue, Progress)>, CliError> {
-        let request = Request::new(code::GET_CONSUME_STATS).with("consumerGroup", group);
-        self.rows(request.with("topic", topic.unwrap_or_default()))
+        self.last_known(&admin::progress(group, topic))
     }
 
     /// Returns the offset at which a pull consumer of `group` continues in a queue. `progress` is
@@ -243,14 +194,8 @@ impl Broker {
         if progress.pull_offset == progress.consumer_offset {
             return Ok(progress.consumer_offset);
         }
-        let query = Request::new(code::QUERY_CONSUMER_OFFSET)
-            .with("consumerGroup", group)
-            .with("topic", &queue.topic)
-            .with("queueId", queue.queue_id);
-        match self.find(query, response::QUERY_NOT_FOUND)? {
-            Some(reply) => reply.number("offset").map_err(unreadable),
-            None => Ok(progress.consumer_offset),
-        }
+        let found = self.ask(&admin::consumer_offset(group, &queue.topic, queue.queue_id))?;
+        Ok(found.unwrap_or(progress.consumer_offset))
     }
 
     /// Returns a group's offsets in all topics that it consumes here, and also in `topics`. A
@@ -271,17 +216,14 @@ impl Broker {
         Ok(queues)
     }
 
-    fn rows<T: DeserializeOwned>(
-        &self,
-        request: Request,
-    ) -> Result<Vec<(MessageQueue, T)>, CliError> {
-        let reply = self.call(request)?;
-        if !reply.remark.is_empty() {
-            let warn = || eprintln!("warning: {}", self.group.label(&reply.remark));
+    /// Returns a result, and prints a warning if it may be stale.
+    fn last_known<T>(&self, call: &Call<LastKnown<T>>) -> Result<T, CliError> {
+        let LastKnown { value, warning } = self.ask(call)?;
+        if let Some(warning) = warning {
+            let warn = || eprintln!("warning: {}", self.group.label(&warning));
             self.warned.call_once(warn);
         }
-        read_rows(&reply.body, "offsetTable")
-            .ok_or_else(|| unreadable("offsetTable is missing or malformed"))
+        Ok(value)
     }
 }
 
@@ -300,8 +242,4 @@ pub(super) fn no_such_topic(name: &str) -> String {
         "topic {name} does not exist. See `quorumlog topic list`, or create it with `quorumlog \
          topic create {name}`"
     )
-}
-
-fn unreadable(why: impl std::fmt::Display) -> CliError {
-    CliError::new(format!("cannot decode the broker's response: {why}"))
 }

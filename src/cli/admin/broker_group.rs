@@ -8,10 +8,10 @@ pub(crate) mod settings;
 
 use std::path::{Path, PathBuf};
 
-use quorumlog_client::{ClientError, Connection, Connector, Request, split_addresses};
+use quorumlog_client::{ClientError, Connection, Connector, admin, split_addresses};
 use quorumlog_config::{Config, Inspection};
 use quorumlog_migration::{self as migration, AccountsSummary, Addition};
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_protocol::codes::response;
 use quorumlog_protocol::permission::{PERM_READ, PERM_READ_WRITE};
 use quorumlog_raft::log::identity_of;
 use serde::Serialize;
@@ -241,11 +241,10 @@ async fn forget_at(server: &Connection, name: &str) -> Result<Listed, ClientErro
     if !group.addresses.is_empty() {
         return Ok(Listed::Registered);
     }
-    let request = Request::new(code::UNREGISTER_BROKER)
-        .with("clusterName", &group.cluster)
-        .with("brokerName", name)
-        .with("brokerAddr", "");
-    server.call(&request).await.map(|_| Listed::Lost)
+    server
+        .ask(&admin::forget_group(group))
+        .await
+        .map(|()| Listed::Lost)
 }
 
 /// Returns a connector with the identity of the node in `file`, and the node's name servers.

@@ -5,12 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_client::{ClientError, Request};
-use quorumlog_protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_client::{Call, ClientError, LastKnown, admin};
+use quorumlog_protocol::body::dead_letters::{BATCH_MAX, Letter, Settled};
+use quorumlog_protocol::codes::response;
 use quorumlog_protocol::message::{parse_offset_message_id, record_json};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::broker::Broker;
@@ -128,20 +127,20 @@ impl Filter {
 
 /// A resend or a purge.
 struct Action {
-    code: i32,
+    resends: bool,
     verb: &'static str,
     participle: &'static str,
     out_of_order: bool,
 }
 
 const RESEND: Action = Action {
-    code: code::RESEND_DEAD_LETTERS,
+    resends: true,
     verb: "resend",
     participle: "resent",
     out_of_order: false,
 };
 const PURGE: Action = Action {
-    code: code::PURGE_DEAD_LETTERS,
+    resends: false,
     verb: "purge",
     participle: "purged",
     out_of_order: false,
@@ -180,44 +179,39 @@ pub(crate) fn run(command: DeadLetterCommand) -> Result<(), CliError> {
         .change(|cluster| settle(cluster, &change, &action))
 }
 
-fn listing(group: &str) -> Request {
-    Request::new(code::LIST_DEAD_LETTERS).with("group", group)
-}
-
 /// Returns the number of a group's waiting dead letters, or `None` if the user may not see them or
 /// a broker is a RocketMQ broker.
 pub(super) fn count_of(cluster: &Cluster, group: &str) -> Result<Option<i64>, CliError> {
-    let request = listing(group).with("firstOffset", i64::MAX);
+    let request = admin::dead_letters(group, i64::MAX, false);
     let counts = cluster.ask(|broker| {
-        broker.execute(async |node| match node.call(&request).await {
+        broker.execute(async |node| match node.ask(&request).await {
             Err(ClientError::Code {
                 code: response::NO_PERMISSION | response::REQUEST_CODE_NOT_SUPPORTED,
                 ..
             }) => Ok(None),
-            reply => Ok(Some(reply?.json::<Page>()?.waiting as i64)),
+            reply => Ok(Some(reply?.value.waiting as i64)),
         })
     })?;
     Ok(counts.into_iter().map(|(_, count)| count).sum())
 }
 
-/// Requests a listing. Fails if the response has a remark, which marks it as possibly stale.
-fn fetch<T: DeserializeOwned>(broker: &Broker, request: Request) -> Result<T, CliError> {
-    let reply = broker.call(request)?;
-    if !reply.remark.is_empty() {
-        return Err(CliError::unknown(reply.remark));
-    }
-    reply.json().map_err(CliError::of)
+/// Requests a listing. Fails if it may be stale.
+fn fetch<T>(broker: &Broker, call: &Call<LastKnown<T>>) -> Result<T, CliError> {
+    let LastKnown { value, warning } = broker.ask(call)?;
+    warning.map_or(Ok(value), |warning| Err(CliError::unknown(warning)))
 }
 
 /// Calls `visit` with each selected dead letter that existed at the start, until it returns
 /// `false`. Returns the number of all waiting dead letters.
 fn scan(
     broker: &Broker,
-    listing: &Request,
+    group: &str,
+    out_of_order: bool,
     filter: &Filter,
     mut visit: impl FnMut(Letter) -> bool,
 ) -> Result<u64, CliError> {
-    let mut page: Page = fetch(broker, listing.clone())?;
+    let page_from = |first| fetch(broker, &admin::dead_letters(group, first, out_of_order));
+    let mut page = page_from(0)?;
     let (waiting, end) = (page.waiting, page.end);
     let (mut progress, mut read) = (args::ProgressLine::items(), 0);
     while let Some(next) = page.letters.last().map(|last| last.offset + 1) {
@@ -227,7 +221,7 @@ fn scan(
         if !page.letters.into_iter().filter(is_selected).all(&mut visit) || next >= end {
             break;
         }
-        page = fetch(broker, listing.clone().with("firstOffset", next))?;
+        page = page_from(next)?;
     }
     Ok(waiting)
 }
@@ -235,9 +229,9 @@ fn scan(
 /// Fails if no broker group has the consumer group or its dead letters, so that a misspelled name
 /// does not look like a group without dead letters.
 fn require_group(cluster: &Cluster, group: &str) -> Result<(), CliError> {
-    let request = listing(group).with("firstOffset", i64::MAX);
+    let request = admin::dead_letters(group, i64::MAX, false);
     let find = |broker: &Broker| {
-        let page: Page = fetch(broker, request.clone())?;
+        let page = fetch(broker, &request)?;
         Ok((page.exists || page.waiting > 0).then_some(()))
     };
     let absent = format!("group {group} does not exist. See `quorumlog dead-letter list`");
@@ -246,7 +240,7 @@ fn require_group(cluster: &Cluster, group: &str) -> Result<(), CliError> {
 
 fn list_groups(cluster: &Cluster) -> Result<(), CliError> {
     let mut totals = Counts::new();
-    let count = |broker: &Broker| fetch::<Counts>(broker, Request::new(code::LIST_DEAD_LETTERS));
+    let count = |broker: &Broker| fetch(broker, &admin::dead_letter_counts());
     for (group, count) in cluster
         .ask(count)?
         .into_iter()
@@ -271,7 +265,7 @@ fn oldest<'a>(
     let filter = &filter.within(cluster);
     let found = cluster.ask(|broker| {
         let mut letters = Vec::new();
-        let waiting = scan(broker, &listing(group), filter, |letter| {
+        let waiting = scan(broker, group, false, filter, |letter| {
             letters.push(letter);
             letters.len() < limit
         })?;
@@ -389,11 +383,11 @@ fn select(
 ) -> Result<Selection, CliError> {
     let mut missing_ids = filter.id.clone();
     let (mut offsets, mut refusal) = (Vec::new(), None);
-    let request = listing(group).with("outOfOrder", action.out_of_order);
-    scan(broker, &request, filter, |letter| {
+
+    scan(broker, group, action.out_of_order, filter, |letter| {
         offsets.push(letter.offset);
         missing_ids.retain(|id| !filter.denotes(id, &letter));
-        if let Some(why) = letter.obstacle.filter(|_| action.code == RESEND.code) {
+        if let Some(why) = letter.obstacle.filter(|_| action.resends) {
             let (id, topic) = (cell(&json!(letter.id)), cell(&json!(letter.topic)));
             refusal = Some(format!("cannot resend {id} of topic {topic}: {why}"));
         }
@@ -494,12 +488,11 @@ impl Action {
     /// Sends one request. Fails unless at least one of the dead letters has stopped waiting.
     fn submit(&self, broker: &Broker, group: &str, offsets: &[i64]) -> Result<Settled, CliError> {
         const REPEAT: &str = "Run the command again for the dead letters that are still waiting";
-        let list: Vec<_> = offsets.iter().map(i64::to_string).collect();
-        let request = Request::new(self.code)
-            .with("group", group)
-            .with("offsets", list.join(","))
-            .with("outOfOrder", self.out_of_order);
-        match broker.change(async |node| node.call(&request).await?.json::<Settled>()) {
+        let call = match self.resends {
+            true => admin::resend_dead_letters(group, offsets, self.out_of_order),
+            false => admin::purge_dead_letters(group, offsets),
+        };
+        match broker.submit(&call) {
             Ok(settled) if settled.remaining.len() >= offsets.len() => Err(CliError::new(format!(
                 "the group or its topics changed concurrently. {REPEAT}"
             ))),

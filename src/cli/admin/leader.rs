@@ -2,11 +2,10 @@
 
 use std::process::ExitCode;
 
-use quorumlog_broker::handlers::placement::rules::{Obstacle, better_leaders, can_lead};
-use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
-use quorumlog_client::Request;
+use quorumlog_client::admin;
+use quorumlog_client::status::placement::{Obstacle, better_leaders, can_lead};
+use quorumlog_client::status::{GroupReport, Member, NodeReport};
 use quorumlog_config::node_id;
-use quorumlog_protocol::codes::request;
 use quorumlog_raft::{NodeId, NodeName};
 use serde_json::json;
 
@@ -38,12 +37,7 @@ pub(crate) fn run(LeaderCommand::Transfer { node, common }: &LeaderCommand) -> C
         .leader_report()
         .ok_or_else(|| CliError::new(group.health.to_string()))?;
     let id = successor(&group, leader, node.as_deref())?;
-    let request = Request::new(request::CONTROLLER_ELECT_MASTER).with("brokerId", id);
-    let response = nodes.execute(&request)?;
-    let winner = response
-        .number("masterBrokerId")
-        .ok()
-        .map(|id| id as NodeId);
+    let winner = nodes.change(&admin::transfer_leadership(id))?;
     let (from, to) = (&leader.name, NodeName(winner.unwrap_or(id)).to_string());
     let mut text = if winner.is_some_and(|winner| winner != id) {
         format!(

@@ -4,10 +4,9 @@ use std::mem::discriminant;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::handlers::placement::rules::{StopError, copies_without, may_stop};
-use quorumlog_broker::handlers::status::health::Member;
-use quorumlog_client::Request;
-use quorumlog_protocol::codes::request;
+use quorumlog_client::admin;
+use quorumlog_client::status::Member;
+use quorumlog_client::status::placement::{StopError, copies_without, may_stop};
 use serde::Serialize;
 use serde_json::json;
 
@@ -66,15 +65,15 @@ pub(crate) fn run(command: &MaintenanceCommand) -> CliResult {
     };
     let nodes = Nodes::find(&target.common.servers)?;
     let node = member(&nodes.report()?, &target.node)?.clone();
-    let request = Request::new(request::SET_MAINTENANCE).with("node", &node.name);
+
     match command {
         Begin { timeout, check } => {
-            nodes.change(&request.with("begins", true))?;
+            nodes.change(&admin::set_maintenance(&node.name, true))?;
             wait(&nodes, check, &node.name, *timeout)
         }
         Check(check) => wait(&nodes, check, &node.name, Duration::ZERO),
         End(_) => {
-            nodes.change(&request.with("begins", false))?;
+            nodes.change(&admin::set_maintenance(&node.name, false))?;
             let json = json!({"node": node.name, "in_maintenance": false});
             let text = format!("{} is out of maintenance\n", node.label);
             output::print(target.common.json, &json, &text)?;

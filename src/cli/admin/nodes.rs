@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorumlog_broker::handlers::status::health::{GroupReport, Member};
-use quorumlog_client::{ClientError, Request, Response};
+use quorumlog_client::status::{GroupReport, Member};
+use quorumlog_client::{Call, ClientError};
 use quorumlog_config::node_id;
 use quorumlog_protocol::codes::response;
 
@@ -36,18 +36,13 @@ impl Nodes {
     }
 
     /// Sends an idempotent request to one node after another, until a node executes or rejects it.
-    pub fn change(&self, request: &Request) -> Result<(), CliError> {
-        self.execute(request).map(drop)
-    }
-
-    /// Like [`Nodes::change`], and returns the response.
-    pub fn execute(&self, request: &Request) -> Result<Response, CliError> {
+    pub fn change<T>(&self, call: &Call<T>) -> Result<T, CliError> {
         let mut unknown = None;
         let mut refused = None;
         let mut unreachable = None;
         let mut denied = None;
         for address in &self.0 {
-            let error = match call_first(address, TIMEOUT, async |node| node.call(request).await) {
+            let error = match call_first(address, TIMEOUT, async |node| node.ask(call).await) {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use quorumlog_client::{Pull, StoredMessage};
+use quorumlog_client::{Pull, StoredMessage, admin};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::message::{Record, record_json};
 use quorumlog_protocol::names;
@@ -337,7 +337,13 @@ impl Cursor {
         if self.committed.replace(next) == Some(next) {
             return Ok(());
         }
-        broker.change(async |node| node.commit_offset(&self.pull, next).await)
+        let Pull {
+            group,
+            topic,
+            queue_id,
+            ..
+        } = &self.pull;
+        broker.submit(&admin::commit_offset(group, topic, *queue_id, next))
     }
 }
 

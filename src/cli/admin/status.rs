@@ -14,14 +14,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quorumlog_api::{Reason, reasons};
-use quorumlog_broker::handlers::status::health::{
-    GroupReport, Health, Member, NodeReport, Probe, State,
-};
-use quorumlog_broker::handlers::status::report;
-use quorumlog_broker::handlers::status::settings::Comparison;
-use quorumlog_broker::handlers::status::upgrade::{Stage, Upgrade};
-use quorumlog_client::{ClientError, Request};
-use quorumlog_protocol::codes::request as code;
+use quorumlog_client::ClientError;
+use quorumlog_client::status::settings::Comparison;
+use quorumlog_client::status::upgrade::{Stage, Upgrade};
+use quorumlog_client::status::{self, GroupReport, Health, Member, NodeReport, Probe, State};
 
 use self::across::Across;
 use self::json::{GroupFields, NodeFields, StatusRow};
@@ -404,22 +400,18 @@ fn fetch_reports(addresses: &[String]) -> Vec<NodeStatus> {
 
 /// Fetches the report of one node.
 fn fetch_report(address: &str, timeout: Duration) -> Result<NodeReport, RequestError> {
-    let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "node");
     client::call_first(address, timeout, async |node| {
-        decode(&node.call(&request).await?.body)
+        of_quorumlog(node.ask(&status::node_report()).await?)
     })
 }
 
-/// Decodes a node report. A RocketMQ broker returns its runtime info instead, which has no name.
-fn decode(body: &[u8]) -> Result<NodeReport, ClientError> {
-    let report = serde_json::from_slice::<NodeReport>(body).ok();
-    report
-        .filter(|report| !report.name.is_empty())
-        .ok_or_else(|| {
-            ClientError::Malformed(
-                "no node report. Check that this is a quorumlog node".to_string(),
-            )
-        })
+/// Rejects the runtime info with which a RocketMQ broker responds. It has no name.
+fn of_quorumlog(report: NodeReport) -> Result<NodeReport, ClientError> {
+    if report.name.is_empty() {
+        let why = "no node report. Check that this is a quorumlog node";
+        return Err(ClientError::Malformed(why.to_string()));
+    }
+    Ok(report)
 }
 
 #[cfg(test)]

@@ -4,11 +4,10 @@ mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_client::Request;
+use quorumlog_client::admin;
 use quorumlog_protocol::attributes::{Scope, has_effect};
 use quorumlog_protocol::body::stats::QueueEnds;
 use quorumlog_protocol::body::{MessageQueue, TopicSettings};
-use quorumlog_protocol::codes::request as code;
 use quorumlog_protocol::names;
 use serde::Serialize;
 use serde_json::json;
@@ -90,8 +89,7 @@ pub(crate) fn run(command: TopicCommand) -> Result<(), CliError> {
 fn topics_of(broker: &Broker, all: bool) -> Result<Vec<(String, Queues)>, CliError> {
     // In this order, a system topic that a new group is just creating is not listed by mistake.
     let names = broker.topics()?.into_iter();
-    let request = Request::new(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER);
-    let own: BTreeSet<String> = broker.member(request, "topicList")?;
+    let own = broker.ask(&admin::system_topics())?;
 
     names
         .filter(|name| all || !(own.contains(name) || names::is_retry_topic(name)))
@@ -212,8 +210,7 @@ struct ConsumerRow {
 
 /// Returns one row for each consumer group of a topic.
 fn consumer_groups(cluster: &Cluster, topic: &str) -> Result<Vec<ConsumerRow>, CliError> {
-    let request = Request::new(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", topic);
-    let named = cluster.ask(|broker| broker.member::<Vec<String>>(request.clone(), "groupList"))?;
+    let named = cluster.ask(|broker| broker.ask(&admin::readers(topic)))?;
     let mut rows = Vec::new();
     for group in BTreeSet::from_iter(named.into_iter().flat_map(|(_, groups)| groups)) {
         let (mut consumers, mut broadcast, mut sum) = (0, false, 0);
@@ -315,7 +312,7 @@ fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliErro
     if !cluster.confirm(confirm, &found, &plan, &action)? {
         return Ok(());
     }
-    let request = Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", name);
+    let request = admin::delete_topic(name);
     cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
     let count = message_count(&found);
     let json = json!({"topic": name, "messages": count});

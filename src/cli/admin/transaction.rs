@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quorumlog_client::Request;
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_client::admin;
 use quorumlog_protocol::message::{offset_message_id, records};
 use quorumlog_protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
 use serde::{Deserialize, Serialize};
@@ -121,19 +120,10 @@ pub(crate) fn run(command: TransactionCommand) -> Result<(), CliError> {
     }
 }
 
-fn listing(broker: &Broker, request: Request) -> Result<Listing, CliError> {
-    broker.execute(async |node| node.call(&request).await?.json())
-}
-
-fn of_group(code: i32, group: &str, ids: Range<i64>) -> Request {
-    let request = Request::new(code).with("producerGroup", group);
-    request.with("firstId", ids.start).with("endId", ids.end)
-}
-
 fn list_groups(cluster: &Cluster) -> Result<(), CliError> {
     let (mut open, mut rows) = (0, Vec::new());
     for (broker, listed) in
-        cluster.ask(|broker| listing(broker, Request::new(code::LIST_TRANSACTIONS)))?
+        cluster.ask(|broker| broker.ask(&admin::transaction_groups::<Listing>()))?
     {
         open += listed.open;
         rows.extend(
@@ -169,9 +159,9 @@ fn list_transactions(cluster: &Cluster, group: &str, from: i64) -> Result<(), Cl
     if from != 0 {
         cluster.require_one("--from-id")?;
     }
-    let request = of_group(code::LIST_TRANSACTIONS, group, from..i64::MAX);
+    let request = admin::transactions::<Listing>(group, from..i64::MAX);
     let (mut open, mut rows, mut hints) = (0, Vec::new(), String::new());
-    for (broker, listed) in cluster.ask(|broker| listing(broker, request.clone()))? {
+    for (broker, listed) in cluster.ask(|broker| broker.ask(&request))? {
         open += listed.open;
         let more = listed.open - listed.transactions.len() as i64;
         let last = listed.transactions.last().map(|transaction| transaction.id);
@@ -257,12 +247,7 @@ fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(),
 
 /// Counts the selected transactions that are open in one broker group.
 fn selected(broker: &Broker, selection: &Selection) -> Result<Listing, CliError> {
-    let list = |ids| {
-        listing(
-            broker,
-            of_group(code::LIST_TRANSACTIONS, &selection.group, ids),
-        )
-    };
+    let list = |ids| broker.ask(&admin::transactions::<Listing>(&selection.group, ids));
     if selection.all {
         return list(0..i64::MAX);
     }
@@ -283,10 +268,10 @@ fn resolve_in(
 ) -> Result<(i64, Vec<String>), CliError> {
     let group = selection.group.as_str();
     let resolve_range = |ids: Range<i64>| {
-        let request = of_group(code::RESOLVE_TRANSACTIONS, group, ids).with("outcome", outcome);
+        let request = admin::resolve_transactions(group, ids, outcome);
         let mut resolved = 0;
         loop {
-            let batch: Batch = broker.change(async |node| node.call(&request).await?.json())?;
+            let batch: Batch = broker.submit(&request)?;
             resolved += batch.resolved;
             if batch.remaining == 0 {
                 return Ok::<_, CliError>(resolved);
@@ -308,16 +293,10 @@ fn resolve_in(
 
 /// Resumes the most recently abandoned transaction whose message has `key`.
 fn resume(cluster: &Cluster, key: &str) -> Result<(), CliError> {
-    let query = Request::new(code::QUERY_MESSAGE)
-        .with("topic", TRANSACTION_GIVEN_UP_TOPIC)
-        .with("key", key)
-        .with("maxNum", 1)
-        .with("beginTimestamp", 0)
-        .with("endTimestamp", i64::MAX);
-    let found = cluster.ask(|broker| broker.find(query.clone(), response::QUERY_NOT_FOUND))?;
+    let found = cluster.ask(|broker| broker.ask(&admin::abandoned_transaction(key)))?;
     let found = found
         .iter()
-        .filter_map(|(broker, reply)| Some((broker, records(&reply.as_ref()?.body).pop()?.ok()?)));
+        .filter_map(|(broker, reply)| Some((broker, records(reply.as_ref()?).pop()?.ok()?)));
     let Some((broker, record)) = found.max_by_key(|(_, record)| record.store_ms()) else {
         return Err(cluster.absent(format!(
             "no abandoned transaction has the key or unique id {key}. See `quorumlog read \
@@ -325,10 +304,7 @@ fn resume(cluster: &Cluster, key: &str) -> Result<(), CliError> {
         )));
     };
     let id = offset_message_id(record.store_host(), record.physical_offset() as u64);
-    let request = Request::new(code::RESUME_CHECK_HALF_MESSAGE)
-        .with("topic", TRANSACTION_GIVEN_UP_TOPIC)
-        .with("msgId", id);
-    broker.submit(&request)?;
+    broker.submit(&admin::resume_transaction(&id.to_string()))?;
     let unique_id = record.properties().hot().unique_key.unwrap_or(key);
     let text = format!("resumed the transaction of message {unique_id}");
     cluster.print(&cluster.row(broker, json!({"unique_id": unique_id})), &text)

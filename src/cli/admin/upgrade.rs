@@ -4,10 +4,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::handlers::status::health::{GroupReport, Member};
-use quorumlog_broker::handlers::status::upgrade::{Stage, Upgrade};
-use quorumlog_client::Request;
-use quorumlog_protocol::codes::request::FINALIZE_UPGRADE;
+use quorumlog_client::admin;
+use quorumlog_client::status::upgrade::{Stage, Upgrade};
+use quorumlog_client::status::{GroupReport, Member};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -148,7 +147,7 @@ impl LevelChange {
     /// Repeats the request until its result is known. The request names the confirmed level, so a
     /// late copy changes nothing.
     fn execute(&self, nodes: &Nodes, timeout: Duration) -> Result<(), CliError> {
-        let request = Request::new(FINALIZE_UPGRADE).with("level", self.level);
+        let request = admin::finalize_upgrade(self.level);
         let started = Instant::now();
         loop {
             match nodes.change(&request) {

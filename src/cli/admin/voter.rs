@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorumlog_client::{ClientError, Request};
-use quorumlog_protocol::codes::{request, response};
+use quorumlog_client::{ClientError, admin};
+use quorumlog_protocol::codes::response;
 use serde::Serialize;
 
 use crate::args::{Confirm, Format, positive_duration};
@@ -99,18 +99,16 @@ pub(crate) fn run(args: &VoterArgs) -> CliResult {
     }
     let started = Instant::now();
     let mut progress = Progress::default();
-    let request = Request::new(request::SET_VOTER)
-        .with("node", name)
-        .with("votes", votes);
+    let request = admin::set_voter(name, votes);
     while started.elapsed() <= args.timeout {
         let answer = call_first(&nodes[0], REQUEST_TIMEOUT, async |node| {
-            node.call(&request).await
+            node.ask(&request).await
         });
         let error = match answer {
-            Ok(reply) => {
-                let voters = reply.remark.trim_start_matches("voters: ");
+            Ok(remark) => {
+                let voters = remark.trim_start_matches("voters: ");
                 json.voters = Some(voters.split(' ').map(String::from).collect());
-                args.format.print(&json, &reply.remark)?;
+                args.format.print(&json, &remark)?;
                 return Ok(ExitCode::SUCCESS);
             }
             Err(error) => error,

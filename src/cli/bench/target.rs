@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_client::{QueueData, Request, TopicRoute};
+use quorumlog_client::{QueueData, TopicRoute, admin};
 use quorumlog_config::PROFILE;
-use quorumlog_protocol::codes::{request, response};
+use quorumlog_protocol::codes::response;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
 
 use super::args::Common;
@@ -192,8 +192,7 @@ impl Finder {
             call_first(leader, TIMEOUT, async |broker| {
                 for topic in topics {
                     // The name server of a lagging node may not know the topic, so ask the master.
-                    let settings = Request::new(request::GET_TOPIC_CONFIG).with("topic", topic);
-                    if broker.call(&settings).await.is_err() {
+                    if !matches!(broker.ask(&admin::topic(topic)).await, Ok(Some(_))) {
                         broker.create_topic(topic, queues).await?;
                     }
                 }

@@ -2,11 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
-use quorumlog_broker::handlers::status::report;
-use quorumlog_client::{ClientError, Request};
+use quorumlog_client::ClientError;
+use quorumlog_client::status::{self, State};
 use quorumlog_drills::cluster::View;
-use quorumlog_protocol::codes::request as code;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -134,8 +132,7 @@ async fn wait_for_health(nodes: &Nodes, chosen: &[usize]) {
 async fn health(nodes: &Nodes, at: usize) -> Result<State, ClientError> {
     let connector = client::connector(RECONNECT_TIMEOUT);
     let node = connector.connect(&nodes.nodes[at].address()).await?;
-    let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "group");
-    let group: GroupReport = node.call(&request).await?.json()?;
+    let group = node.ask(&status::group_report()).await?;
     Ok(group.health.state)
 }
 

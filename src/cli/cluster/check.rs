@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorumlog_client::{ClientError, Connection, Request};
+use quorumlog_client::{ClientError, Connection, admin};
 use quorumlog_drills::checker::{self, Options, Report};
 use quorumlog_drills::cluster::{View, agreed_leader};
 use quorumlog_drills::history::{Call, Event, Recorder, Reply, What};
 use quorumlog_drills::wire::Topic;
 use quorumlog_drills::workload::{self, Drainer, Producers, create_topic};
-use quorumlog_protocol::codes::request as code;
 use tokio::time::sleep;
 
 use super::plan::Node;
@@ -82,19 +81,11 @@ pub(super) async fn check(nodes: &[Node]) -> Result<Vec<Checked>, CliError> {
 
 /// Deletes the consumer group of the test, and the topics of this run and of interrupted runs.
 async fn clean_up(broker: &Connection) -> Result<(), ClientError> {
-    let listed = broker
-        .call(&Request::new(code::GET_ALL_TOPIC_CONFIG))
-        .await?;
-    let listed: serde_json::Value = listed.json()?;
-    for (topic, _) in listed["topicConfigTable"].as_object().into_iter().flatten() {
-        if is_test_topic(topic) {
-            let delete = Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", topic);
-            broker.call(&delete).await?;
-        }
+    let topics = broker.ask(&admin::topics()).await?.topic_config_table;
+    for topic in topics.keys().filter(|topic| is_test_topic(topic)) {
+        broker.ask(&admin::delete_topic(topic)).await?;
     }
-    let delete = Request::new(code::DELETE_SUBSCRIPTIONGROUP).with("groupName", Drainer::GROUP);
-    broker.call(&delete.with("cleanOffset", true)).await?;
-    Ok(())
+    broker.ask(&admin::delete_group(Drainer::GROUP)).await
 }
 
 fn is_test_topic(topic: &str) -> bool {

@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorumlog_api::reasons;
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
-use quorumlog_broker::handlers::status::settings::Comparison;
 use quorumlog_client::Connector;
+use quorumlog_client::status::settings::Comparison;
+use quorumlog_client::status::{GroupReport, State};
 use quorumlog_config::{BrokerRole, Config, Inspection};
 use quorumlog_raft::log::identity_of;
 

@@ -130,21 +130,6 @@ impl Connection {
         })
     }
 
-    /// Commits `offset` as the offset of the next message that the group will consume in the queue
-    /// of `pull`, and waits for the response.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Connection::call`].
-    pub async fn commit_offset(&self, pull: &Pull, offset: i64) -> Result<(), ClientError> {
-        let request = Request::new(code::UPDATE_CONSUMER_OFFSET)
-            .with("consumerGroup", &pull.group)
-            .with("topic", &pull.topic)
-            .with("queueId", pull.queue_id)
-            .with("commitOffset", offset);
-        self.call(&request).await.map(drop)
-    }
-
     /// Returns up to 64 of the newest messages with a key or unique id. A quorumlog broker searches
     /// all topics if `topic` is empty.
     ///

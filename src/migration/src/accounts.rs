@@ -13,11 +13,10 @@ mod read;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_client::{Connector, Request};
-use quorumlog_protocol::access::wire::{self, AclInfo, UserInfo};
-use quorumlog_protocol::access::{Credentials, User, password};
-use quorumlog_protocol::body;
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_client::{Connector, admin};
+use quorumlog_protocol::access::wire::{AclInfo, UserInfo};
+use quorumlog_protocol::access::{Credentials, User};
+use quorumlog_protocol::codes::response;
 use quorumlog_protocol::remarks::RemarkCause;
 use serde::Serialize;
 
@@ -237,8 +236,7 @@ async fn rejects_password(context: &Context, new: &Broker, user: &User) -> Resul
             username: user.name.clone(),
             password: user.password.clone(),
         }));
-    let request = Request::new(code::AUTH_GET_USER).with("username", &user.name);
-    match connector.call(&new.address, &request).await {
+    match connector.ask(&new.address, &admin::user(&user.name)).await {
         // A user that only lacks the right for this request has logged in.
         Err(error) if error.code() == Some(response::NO_PERMISSION) => {
             Ok(error.remark_cause() == Some(RemarkCause::LoginFailed))
@@ -252,13 +250,9 @@ async fn copy(new: &Broker, user: &User, trusted: Option<&Connector>) -> Result<
         password: Some(user.password.clone()),
         ..UserInfo::of(user)
     };
-    let create = Request::new(code::AUTH_CREATE_USER)
-        .with("username", &user.name)
-        .with(password::ALLOW_WEAK, true);
-    read::call_privately(new, &create.with_body(body::json(&info)), trusted).await?;
+    read::ask_privately(new, &admin::create_user(&user.name, &info, true), trusted).await?;
     // The plan is older than the confirmation. Entries that were added since must not be replaced.
-    let request = |code| Request::new(code).with("subject", wire::subject(&user.name));
-    let acl = read::decode(new, &new.call(&request(code::AUTH_GET_ACL)).await?)?;
+    let acl = new.ask(&admin::acl(&user.name)).await?.unwrap_or_default();
     let found = Listed {
         info,
         acl,
@@ -266,8 +260,7 @@ async fn copy(new: &Broker, user: &User, trusted: Option<&Connector>) -> Result<
     };
     if !decide::is_complete(user, &found).map_err(|why| blocked(&user.name, &why))? {
         let acl = AclInfo::of(&user.name, &user.policies, "");
-        new.call(&request(code::AUTH_UPDATE_ACL).with_body(body::json(&acl)))
-            .await?;
+        new.ask(&admin::update_acl(&acl)).await?;
     }
     Ok(())
 }

@@ -3,25 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use quorumlog_broker::import::tables::{GroupTable, OffsetTable, RequestModeTable, TopicTable};
-use quorumlog_broker::import::{BrokerConf, is_built_in, is_internal};
-use quorumlog_client::{
-    BrokerGroup, ClientError, Connection, Connector, Request, Response, decode_json,
-};
-use quorumlog_config::raw_properties;
-use quorumlog_protocol::body::offsets::read_rows;
-use quorumlog_protocol::body::stats::Progress;
-use quorumlog_protocol::body::{MessageQueue, TopicSettings};
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_client::rocketmq::tables::{GroupTable, OffsetTable, RequestModeTable, TopicTable};
+use quorumlog_client::rocketmq::{BrokerConf, is_built_in, is_internal};
+use quorumlog_client::{BrokerGroup, Call, ClientError, Connection, Connector, LastKnown, admin};
+use quorumlog_protocol::body::TopicSettings;
 use quorumlog_protocol::names;
 use quorumlog_protocol::permission::PERM_WRITE;
-use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
 use super::error::MoveError;
-
-/// quorumlog does not serve this request.
-const GET_ALL_CONSUMER_OFFSET: i32 = 43;
 
 /// The major, minor and patch numbers of a version.
 pub(super) type Version = [u32; 3];
@@ -65,13 +55,11 @@ impl Broker {
     ) -> Result<Broker, MoveError> {
         let failed = MoveError::at(address);
         let connection = connector.connect(address).await.map_err(&failed)?;
-        let settings = connection
-            .call(&Request::new(code::GET_BROKER_CONFIG))
-            .await;
+        let conf = connection.ask(&admin::broker_conf()).await;
         Ok(Broker {
             group: group.clone(),
             address: address.to_string(),
-            conf: conf_of(&settings.map_err(&failed)?),
+            conf: conf.map_err(&failed)?,
             kind: match kind {
                 Some(kind) => kind,
                 None => Kind::of(&connection.runtime_info().await.map_err(&failed)?),
@@ -115,89 +103,70 @@ impl Broker {
 
     /// Runs idempotent requests. A broker closes a connection that was idle while another broker
     /// was read, so they are repeated once on a new connection.
+    async fn attempt<T>(
+        &self,
+        call: impl AsyncFn(&Connection) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let mut connection = self.connection.lock().await;
+        match call(&connection).await {
+            Err(ClientError::Closed(_)) => {
+                *connection = self.connector.connect(&self.address).await?;
+                call(&connection).await
+            }
+            result => result,
+        }
+    }
+
+    /// Runs idempotent requests at this broker.
     pub async fn execute<T>(
         &self,
         call: impl AsyncFn(&Connection) -> Result<T, ClientError>,
     ) -> Result<T, MoveError> {
-        let failed = MoveError::at(&self.address);
-        let mut connection = self.connection.lock().await;
-        let mut result = call(&connection).await;
-        if let Err(ClientError::Closed(_)) = result {
-            *connection = self
-                .connector
-                .connect(&self.address)
-                .await
-                .map_err(&failed)?;
-            result = call(&connection).await;
-        }
-        result.map_err(failed)
+        self.attempt(call)
+            .await
+            .map_err(MoveError::at(&self.address))
     }
 
-    /// Sends a request. After a denial, it tries the other nodes of a quorumlog group, because a
-    /// node on this machine accepts admin requests without `adminWhitelist`.
-    pub async fn call(&self, request: &Request) -> Result<Response, MoveError> {
-        let result = Box::pin(self.execute(async |node| node.call(request).await)).await;
-        let is_denied = |error: &MoveError| error.code() == Some(response::NO_PERMISSION);
-        if self.is_quorumlog() && result.as_ref().is_err_and(is_denied) {
-            for other in self
-                .group
-                .addresses
-                .iter()
-                .filter(|other| **other != self.address)
-            {
-                if let Ok(reply) = Box::pin(self.connector.call(other, request)).await {
-                    return Ok(reply);
-                }
-            }
-        }
-        result
+    /// Sends an idempotent call, to the other nodes of a quorumlog group too if this node denies it.
+    pub async fn ask<T>(&self, call: &Call<T>) -> Result<T, MoveError> {
+        let ask = async |node: &Connection| node.ask(call).await;
+        let result = Box::pin(self.attempt(ask)).await;
+        let others = self.group.addresses.iter();
+        let others = others.filter(|other| self.is_quorumlog() && **other != self.address);
+        let result = Box::pin(self.connector.retry_denied(result, others, ask)).await;
+        result.map_err(MoveError::at(&self.address))
     }
 
-    /// Sends a request, and returns `None` if the response has the code `absent`.
-    pub async fn find(
-        &self,
-        request: &Request,
-        absent: i32,
-    ) -> Result<Option<Response>, MoveError> {
-        match self.call(request).await {
-            Err(error) if error.code() == Some(absent) => Ok(None),
-            reply => reply.map(Some),
-        }
+    /// Returns statistics of a quorumlog group. Fails if they are only the last known.
+    pub async fn current<T>(&self, call: &Call<LastKnown<T>>) -> Result<T, MoveError> {
+        let LastKnown { value, warning } = self.ask(call).await?;
+        warning.map_or(Ok(value), |_| {
+            Err(MoveError::NoLeader(self.name().to_string()))
+        })
     }
 
     pub fn malformed(&self, why: impl ToString) -> MoveError {
         MoveError::at(&self.address)(ClientError::Malformed(why.to_string()))
     }
 
-    pub fn decode<T: DeserializeOwned>(&self, reply: &Response) -> Result<T, MoveError> {
-        decode_json(&reply.body).map_err(|error| self.malformed(error))
-    }
-
-    /// Returns a whole table. The request has no paging fields.
-    pub async fn table<T: DeserializeOwned>(&self, code: i32) -> Result<T, MoveError> {
-        self.decode(&self.call(&Request::new(code)).await?)
-    }
-
     pub async fn topics(&self) -> Result<TopicTable, MoveError> {
-        self.table(code::GET_ALL_TOPIC_CONFIG).await
+        self.ask(&admin::topics()).await
     }
 
     pub async fn groups(&self) -> Result<GroupTable, MoveError> {
-        self.table(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG).await
+        self.ask(&admin::groups()).await
     }
 
     pub async fn request_modes(&self) -> Result<RequestModeTable, MoveError> {
         if self.is_version_4() {
             return Ok(RequestModeTable::default());
         }
-        self.table(code::GET_ALL_MESSAGE_REQUEST_MODE).await
+        self.ask(&admin::request_modes()).await
     }
 
     /// Returns the current settings of a topic of a quorumlog group. Its table may be stale.
     pub async fn find_topic(&self, name: &str) -> Result<Option<TopicSettings>, MoveError> {
-        let request = Request::new(code::GET_TOPIC_CONFIG).with("topic", name);
-        let found = self.find(&request, response::TOPIC_NOT_EXIST).await?;
-        found.map(|reply| self.decode(&reply)).transpose()
+        self.ask(&admin::topic(name)).await
     }
 
     /// Stores the settings of a topic, and applies the changes `attributes` to its attributes.
@@ -206,45 +175,35 @@ impl Broker {
         topic: &TopicSettings,
         attributes: &str,
     ) -> Result<(), MoveError> {
-        let request = Request::new(code::UPDATE_AND_CREATE_TOPIC)
-            .with("topic", &topic.topic_name)
-            .with("defaultTopic", names::AUTO_CREATE_TOPIC)
-            .with("readQueueNums", topic.read_queue_nums)
-            .with("writeQueueNums", topic.write_queue_nums)
-            .with("perm", topic.perm)
-            .with("topicFilterType", "SINGLE_TAG")
-            .with("topicSysFlag", topic.topic_sys_flag)
-            .with("order", topic.order)
-            .with("attributes", attributes);
-        self.call(&request).await.map(drop)
+        let topic = TopicSettings {
+            topic_filter_type: "SINGLE_TAG".to_string(),
+            ..topic.clone()
+        };
+        self.ask(&admin::put_topic(&topic, attributes)).await
     }
 
     /// Sets `brokerPermission` of a quorumlog group, or of one RocketMQ broker.
     pub async fn permit(&self, permission: u32) -> Result<(), MoveError> {
-        let setting = format!("brokerPermission={permission}");
-        self.call(&Request::new(code::UPDATE_BROKER_CONFIG).with_body(setting))
-            .await
-            .map(drop)
+        self.ask(&admin::change_settings(format!(
+            "brokerPermission={permission}"
+        )))
+        .await
     }
 
     /// Returns the consumer groups that have an offset in `topic`, or a connected subscriber.
     pub async fn readers(&self, topic: &str) -> Result<Vec<String>, MoveError> {
-        let request = Request::new(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", topic);
-        let mut body: BTreeMap<String, Vec<String>> = self.decode(&self.call(&request).await?)?;
-        body.remove("groupList")
-            .ok_or_else(|| self.malformed("no groupList"))
+        self.ask(&admin::readers(topic)).await
     }
 
     /// Returns the consumer offsets of at least `groups`. For a queue without an offset, quorumlog
     /// reports the first retained offset.
     pub async fn offsets(&self, groups: &BTreeSet<String>) -> Result<OffsetTable, MoveError> {
         if !self.is_quorumlog() {
-            return self.table(GET_ALL_CONSUMER_OFFSET).await;
+            return self.ask(&admin::all_offsets()).await;
         }
         let mut table = OffsetTable::default();
         for group in groups {
-            let request = Request::new(code::GET_CONSUME_STATS).with("consumerGroup", group);
-            for (queue, progress) in self.rows::<Progress>(&request).await? {
+            for (queue, progress) in self.current(&admin::progress(group, None)).await? {
                 let row = table.offset_table.entry(format!("{}@{group}", queue.topic));
                 row.or_default()
                     .insert(queue.queue_id, progress.consumer_offset);
@@ -253,42 +212,17 @@ impl Broker {
         Ok(table)
     }
 
-    /// Returns statistics of a quorumlog group by queue. Fails if they are only the last known.
-    pub async fn rows<T: DeserializeOwned>(
-        &self,
-        request: &Request,
-    ) -> Result<Vec<(MessageQueue, T)>, MoveError> {
-        let reply = self.call(request).await?;
-        if !reply.remark.is_empty() {
-            return Err(MoveError::NoLeader(self.name().to_string()));
-        }
-        read_rows(&reply.body, "offsetTable").ok_or_else(|| self.malformed("no offsetTable"))
-    }
-
     /// Returns the offsets of the messages in the first `count` queues of a topic.
     pub async fn ranges(&self, topic: &str, count: i32) -> Result<Vec<Range<i64>>, MoveError> {
-        let offset = async |code, queue| {
-            let request = Request::new(code)
-                .with("topic", topic)
-                .with("queueId", queue);
-            let reply = self.call(&request).await?;
-            reply.number("offset").map_err(MoveError::at(&self.address))
-        };
         let mut ranges = Vec::new();
         for queue in 0..count {
-            ranges.push(match offset(code::GET_MAX_OFFSET, queue).await? {
+            ranges.push(match self.ask(&admin::max_offset(topic, queue)).await? {
                 0 => 0..0,
-                end => offset(code::GET_MIN_OFFSET, queue).await?..end,
+                end => self.ask(&admin::min_offset(topic, queue)).await?..end,
             });
         }
         Ok(ranges)
     }
-}
-
-/// Parses the configuration of a broker or a name server. RocketMQ does not escape its values.
-pub(super) fn conf_of(reply: &Response) -> BrokerConf {
-    let text = String::from_utf8_lossy(&reply.body).replace('\\', "\\\\");
-    BrokerConf(raw_properties(&text).unwrap_or_default())
 }
 
 /// Returns whether the settings of a topic offer queues to producers.

@@ -5,10 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::import::tables::Tables;
-use quorumlog_client::{Pull, Request};
-use quorumlog_protocol::body::stats::QueueEnds;
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_client::rocketmq::tables::Tables;
+use quorumlog_client::{Pull, admin};
+use quorumlog_protocol::codes::response;
 use quorumlog_protocol::names::{self, TOOLS_GROUP};
 use quorumlog_protocol::permission::PERM_READ;
 
@@ -198,8 +197,7 @@ impl Census {
         {
             let mut queues = Queues::new();
             if broker.is_quorumlog() {
-                let request = Request::new(code::GET_TOPIC_STATS_INFO).with("topic", topic);
-                for (queue, ends) in broker.rows::<QueueEnds>(&request).await? {
+                for (queue, ends) in broker.current(&admin::queues(topic)).await? {
                     queues.insert(queue.queue_id, ends.min_offset..ends.max_offset);
                     progress.last_message_ms =
                         progress.last_message_ms.max(ends.last_update_timestamp);

@@ -6,9 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_client::Request;
+use quorumlog_client::admin;
 use quorumlog_protocol::body::offsets::read_rows;
-use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names::is_retry_topic;
 use serde::Deserialize;
 
@@ -36,9 +35,7 @@ pub(super) struct Connection {
 impl Connections {
     /// Returns the consumers of a group at one broker group, or `None` if none is connected.
     pub async fn of(broker: &Broker, group: &str) -> Result<Option<Connections>, MoveError> {
-        let request = Request::new(code::GET_CONSUMER_CONNECTION_LIST).with("consumerGroup", group);
-        let reply = broker.find(&request, response::CONSUMER_NOT_ONLINE).await?;
-        let found: Option<Connections> = reply.map(|reply| broker.decode(&reply)).transpose()?;
+        let found = broker.ask(&admin::consumers::<Connections>(group)).await?;
         Ok(found.filter(|found| !found.connection_set.is_empty()))
     }
 
@@ -150,15 +147,10 @@ impl Consumers {
         if self.queueless.contains(client) {
             return Ok(None);
         }
-        let request = Request::new(code::GET_CONSUMER_RUNNING_INFO)
-            .with("consumerGroup", group)
-            .with("clientId", client)
-            .with("jstackEnable", false);
-        let reply = broker
-            .execute(async |node| node.request(&request).await)
-            .await?;
-        let rows = read_rows::<ProcessQueueInfo>(&reply.body, "mqTable");
-        if rows.is_none() && !reply.body.is_empty() {
+        let call = admin::running_info(group, client);
+        let body = broker.execute(async |node| node.ask(&call).await).await?;
+        let rows = read_rows::<ProcessQueueInfo>(&body, "mqTable");
+        if rows.is_none() && !body.is_empty() {
             self.queueless.insert(client.to_string());
         }
         Ok(rows.map(|rows| {

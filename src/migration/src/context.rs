@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
+use quorumlog_client::rocketmq::BrokerConf;
+use quorumlog_client::rocketmq::tables::Tables;
 use quorumlog_client::{
     BrokerGroup, ClientError, Connector, TopicRoute, groups_of, merge_groups, split_addresses,
 };
@@ -61,6 +63,10 @@ pub enum Event {
     Waiting(Vec<Backlog>),
 }
 
+/// Returns quorumlog's names for the topics of a RocketMQ broker, except the excluded ones, or else
+/// the reasons why quorumlog cannot have them. The import applies the same rules.
+pub type SupportedTopics = fn(&Tables, &BrokerConf, &[String]) -> Result<Vec<String>, Vec<String>>;
+
 /// The environment of a procedure.
 pub struct Context {
     /// The operator's decisions.
@@ -69,6 +75,7 @@ pub struct Context {
     pub timing: Timing,
     pub(super) connector: Connector,
     pub(super) name_servers: Vec<String>,
+    pub(super) supported_topics: SupportedTopics,
     /// The consumers that this command has seen.
     pub(super) consumers: Mutex<Consumers>,
     /// The implementation of each broker group that this command has reached.
@@ -80,7 +87,12 @@ pub struct Context {
 impl Context {
     /// Creates a context with no decisions and the default waits. `name_servers` lists all name
     /// servers, such as `a:9876;b:9876`.
-    pub fn new(connector: Connector, name_servers: &str, report: Box<dyn Fn(&Event)>) -> Context {
+    pub fn new(
+        connector: Connector,
+        name_servers: &str,
+        supported_topics: SupportedTopics,
+        report: Box<dyn Fn(&Event)>,
+    ) -> Context {
         let mut name_servers: Vec<_> = split_addresses(name_servers).map(String::from).collect();
         // An empty list fails like any other invalid address.
         name_servers.resize(name_servers.len().max(1), String::new());
@@ -89,6 +101,7 @@ impl Context {
             timing: Timing::default(),
             connector,
             name_servers,
+            supported_topics,
             consumers: Mutex::default(),
             kinds: RefCell::default(),
             report,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use quorumlog_broker::import::tables::{GroupTable, TopicTable};
+use quorumlog_client::rocketmq::tables::{GroupTable, TopicTable};
 use quorumlog_protocol::attributes::{
     KEEP_UNREAD, MESSAGE_TYPE, PRIORITY_FACTOR, percentage, topic_list,
 };

@@ -1,6 +1,5 @@
 //! The reasons why a procedure stops.
 
-use quorumlog_broker::import::ImportError;
 use quorumlog_client::{ClientError, LostGroup};
 
 use super::handover::HandoverError;
@@ -25,8 +24,8 @@ pub enum MoveError {
     NoSource(String),
     #[error("{0} is read-only. Run `quorumlog broker-group resume {0}` first")]
     ReadOnly(String),
-    #[error(transparent)]
-    Unsupported(Box<ImportError>),
+    #[error("{0}")]
+    Unsupported(String),
     #[error("{topic} is not among the writable topics of {broker}. Check the names of the topics")]
     UnknownTopic { topic: String, broker: String },
     #[error("{0}. Give them the same value, and repeat the command")]

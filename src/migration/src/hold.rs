@@ -6,9 +6,7 @@
 
 use std::time::Duration;
 
-use quorumlog_client::Request;
-use quorumlog_protocol::body;
-use quorumlog_protocol::codes::request as code;
+use quorumlog_client::{Call, admin};
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
@@ -34,19 +32,10 @@ pub async fn hold(context: &Context, name: &str) -> Result<(), MoveError> {
     // RocketMQ's name server identifies a broker by its address, so each group needs its own.
     let [_, a, b, c] = crc32c::crc32c(name.as_bytes()).to_be_bytes();
     let address = format!("127.{a}.{b}.{c}:{CLOSED_PORT}");
-    let request = Request::new(code::REGISTER_BROKER)
-        .with("clusterName", &group.cluster)
-        .with("brokerName", name)
-        .with("brokerId", PLACEHOLDER_ID)
-        .with("brokerAddr", &address)
-        .with("haServerAddr", &address)
-        .with("enableActingMaster", false)
-        .with("compressed", false)
-        .with("bodyCrc32", 0)
-        .with_body(body::registration(&[], 0, 0, 0));
+    let request = admin::register_slave(&group, PLACEHOLDER_ID, &address);
     let servers = context.all_name_servers().await?;
     for server in &servers {
-        server.call(&request).await?;
+        server.ask(&request).await?;
     }
     context.step(format!("The routes hold {name}. You can stop its brokers."));
     let holds = servers.iter().map(async |server| {
@@ -66,7 +55,11 @@ pub async fn hold(context: &Context, name: &str) -> Result<(), MoveError> {
         .collect()
 }
 
-async fn hold_at(server: &NameServer, name: &str, registration: &Request) -> Result<(), MoveError> {
+async fn hold_at(
+    server: &NameServer,
+    name: &str,
+    registration: &Call<()>,
+) -> Result<(), MoveError> {
     let mut has_stopped = false;
     let mut renewed = Instant::now();
     loop {
@@ -91,7 +84,7 @@ async fn hold_at(server: &NameServer, name: &str, registration: &Request) -> Res
             return Ok(());
         }
         if renewed.elapsed() > RENEW_AFTER {
-            server.call(registration).await?;
+            server.ask(registration).await?;
             renewed = Instant::now();
         }
         sleep(POLL_INTERVAL).await;

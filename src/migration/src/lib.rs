@@ -44,7 +44,7 @@ mod watch;
 
 pub use self::accounts::{AccountOptions, Accounts, AccountsSummary, UserSummary};
 pub use self::backlog::{Backlog, Decisions};
-pub use self::context::{Context, Event, Timing};
+pub use self::context::{Context, Event, SupportedTopics, Timing};
 pub use self::error::MoveError;
 pub use self::groups::{Addition, drain, resume};
 pub use self::hold::{PLACEHOLDER_ID, hold};

@@ -10,8 +10,7 @@
 use std::slice;
 use std::time::Duration;
 
-use quorumlog_client::Request;
-use quorumlog_protocol::codes::request as code;
+use quorumlog_client::admin;
 use quorumlog_protocol::permission::{PERM_READ, PERM_READ_WRITE};
 
 use super::accounts::{AccountOptions, Accounts};
@@ -144,9 +143,7 @@ impl Migration<'_> {
         self.check_send_backs().await?;
         // The way back needs only this request. Without a body, it changes nothing.
         for replica in self.context.replicas(&self.from).await? {
-            replica
-                .call(&Request::new(code::UPDATE_BROKER_CONFIG))
-                .await?;
+            replica.ask(&admin::change_settings(String::new())).await?;
         }
         self.context.all_name_servers().await.map(drop)
     }
@@ -225,9 +222,9 @@ impl Migration<'_> {
 
     async fn withdraw_routes(&self) -> Result<(), MoveError> {
         let Migration { context, from, .. } = self;
-        let wipe = Request::new(code::WIPE_WRITE_PERM_OF_BROKER).with("brokerName", from);
+        let wipe = admin::permit_writes(from, false);
         for server in context.all_name_servers().await? {
-            server.call(&wipe).await?;
+            server.ask(&wipe).await?;
         }
         context
             .wait_for_clients(&format!("The routes no longer offer {from} for sends"))
@@ -339,10 +336,10 @@ impl Migration<'_> {
         // The brokers then register all topics again, which restores the routes at RocketMQ's name
         // servers. Version 4.9.1 lacks the request that quorumlog's name server needs.
         context.permit(from, PERM_READ_WRITE).await?;
-        let restore = Request::new(code::ADD_WRITE_PERM_OF_BROKER).with("brokerName", from);
+        let restore = admin::permit_writes(from, true);
         for server in context.all_name_servers().await? {
             if server.order_switch().await?.is_none() {
-                server.call(&restore).await?;
+                server.ask(&restore).await?;
             }
         }
         context.wait_for_routes(topics, from, true).await?;

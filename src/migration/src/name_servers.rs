@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_client::{Connection, Connector, Request, Response, TopicRoute};
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_client::{Call, Connection, Connector, TopicRoute, admin};
+use quorumlog_protocol::codes::response;
 
-use super::broker::conf_of;
 use super::error::MoveError;
 
-/// quorumlog does not serve this request.
-const UPDATE_NAMESRV_CONFIG: i32 = 318;
 const ORDER_TABLE: &str = "ORDER_TOPIC_CONFIG";
 const ORDER_SWITCH: &str = "orderMessageEnable";
 
@@ -28,9 +25,9 @@ impl NameServer {
         self.0.address()
     }
 
-    pub async fn call(&self, request: &Request) -> Result<Response, MoveError> {
+    pub async fn ask<T>(&self, call: &Call<T>) -> Result<T, MoveError> {
         self.0
-            .call(request)
+            .ask(call)
             .await
             .map_err(MoveError::at(self.address()))
     }
@@ -48,38 +45,25 @@ impl NameServer {
     /// Returns `orderMessageEnable`, or `None` for quorumlog's name server, which has no such
     /// feature.
     pub async fn order_switch(&self) -> Result<Option<bool>, MoveError> {
-        let conf = conf_of(&self.call(&Request::new(code::GET_NAMESRV_CONFIG)).await?);
+        let conf = self.ask(&admin::name_server_conf()).await?;
         Ok(conf.value("kvConfigPath").map(|_| conf.is_on(ORDER_SWITCH)))
     }
 
     pub async fn enable_order_switch(&self) -> Result<(), MoveError> {
-        let request = Request::new(UPDATE_NAMESRV_CONFIG).with_body(format!("{ORDER_SWITCH}=true"));
-        self.call(&request).await.map(drop)
+        self.ask(&admin::change_name_server(format!("{ORDER_SWITCH}=true")))
+            .await
     }
 
     /// Returns the entries of `ORDER_TOPIC_CONFIG` by topic.
     pub async fn order_entries(&self) -> Result<BTreeMap<String, String>, MoveError> {
-        #[derive(serde::Deserialize)]
-        struct Namespace {
-            table: BTreeMap<String, String>,
-        }
-        let request = Request::new(code::GET_KVLIST_BY_NAMESPACE).with("namespace", ORDER_TABLE);
-        match self
-            .0
-            .call(&request)
-            .await
-            .and_then(|reply| reply.json::<Namespace>())
-        {
-            Err(error) if error.code() == Some(response::QUERY_NOT_FOUND) => Ok(BTreeMap::new()),
-            found => Ok(found.map_err(MoveError::at(self.address()))?.table),
-        }
+        Ok(self
+            .ask(&admin::namespace(ORDER_TABLE))
+            .await?
+            .unwrap_or_default())
     }
 
     pub async fn put_order_entry(&self, topic: &str, queues: &str) -> Result<(), MoveError> {
-        let request = Request::new(code::PUT_KV_CONFIG)
-            .with("namespace", ORDER_TABLE)
-            .with("key", topic)
-            .with("value", queues);
-        self.call(&request).await.map(drop)
+        self.ask(&admin::put_value(ORDER_TABLE, topic, queues))
+            .await
     }
 }

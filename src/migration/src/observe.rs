@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::import::tables::Tables;
-use quorumlog_broker::import::{is_checkpoint, is_internal};
-use quorumlog_client::Pull;
+use quorumlog_client::rocketmq::tables::Tables;
+use quorumlog_client::rocketmq::{is_checkpoint, is_internal};
+use quorumlog_client::{Pull, admin};
 use quorumlog_protocol::names::{TIMER_TOPIC, TOOLS_GROUP};
 
 use super::backlog::{Backlog, Decisions};
@@ -12,9 +12,6 @@ use super::broker::Broker;
 use super::error::MoveError;
 use super::pending::{self, Observation, Unrevived, queue_counts};
 use super::timers::TimerScan;
-
-/// quorumlog does not serve this request.
-const GET_ALL_DELAY_OFFSET: i32 = 45;
 
 /// The pending messages of a broker group.
 pub(super) struct PendingBacklog {
@@ -38,7 +35,7 @@ pub(super) async fn pending(
     let tables = Tables {
         topics: broker.topics().await?,
         offsets: broker.offsets(&BTreeSet::new()).await?,
-        delay_offsets: broker.table(GET_ALL_DELAY_OFFSET).await?,
+        delay_offsets: broker.ask(&admin::delay_offsets()).await?,
         ..Tables::default()
     };
     let runtime = broker.runtime().await?;

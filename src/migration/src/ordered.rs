@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorumlog_client::split_addresses;
-use quorumlog_protocol::codes::request as code;
-use serde::Deserialize;
+use quorumlog_client::{admin, split_addresses};
 use tokio::time::{Instant, sleep};
 
 use super::backlog::{Backlog, groups_of};
@@ -406,10 +404,6 @@ fn lag_line(row: &Backlog) -> String {
 /// Returns the groups of the visible producers that are no Java clients, each with their kind. The
 /// Go client does not decode a route's fixed list, and the other libraries are untested.
 async fn unsuitable_producers(broker: &Broker) -> Result<BTreeMap<String, String>, MoveError> {
-    #[derive(Deserialize)]
-    struct ProducerTableInfo {
-        data: BTreeMap<String, Vec<Connection>>,
-    }
     let mut found = BTreeMap::new();
     if Connections::of(broker, PROXY_GROUP).await?.is_some() {
         found.insert(PROXY_GROUP.to_string(), "proxy".to_string());
@@ -417,8 +411,8 @@ async fn unsuitable_producers(broker: &Broker) -> Result<BTreeMap<String, String
     if broker.is_older_than(VERSION_WITH_PRODUCER_LIST) {
         return Ok(found);
     }
-    let table: ProducerTableInfo = broker.table(code::GET_ALL_PRODUCER_INFO).await?;
-    for (group, producers) in table.data {
+    let table: BTreeMap<String, Vec<Connection>> = broker.ask(&admin::producers()).await?;
+    for (group, producers) in table {
         let other = producers
             .into_iter()
             .find(|producer| producer.language != "JAVA");

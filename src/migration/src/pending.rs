@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quorumlog_broker::import::tables::{REVIVE_GROUP, TRANSACTION_GROUP, Tables, is_revive_topic};
-use quorumlog_broker::import::{BY_KEY, BrokerConf};
+use quorumlog_client::rocketmq::tables::{
+    REVIVE_GROUP, TRANSACTION_GROUP, Tables, is_revive_topic,
+};
+use quorumlog_client::rocketmq::{BY_KEY, BrokerConf};
 use quorumlog_protocol::names::{self, SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 
 use super::backlog::{Backlog, Decisions};

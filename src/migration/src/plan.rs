@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::import::tables::{RequestModeRow, Tables};
-use quorumlog_broker::import::{Catalog, DroppedAttributes, Findings, is_built_in};
-use quorumlog_client::Request;
+use quorumlog_client::rocketmq::tables::{RequestModeRow, Tables};
+use quorumlog_client::rocketmq::{DroppedAttributes, is_built_in};
+use quorumlog_client::{Call, admin};
 use quorumlog_protocol::body::TopicSettings;
-use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names;
 use serde_json::{Value, json};
 
 use super::broker::{Broker, takes_sends};
 use super::census::Census;
+use super::context::SupportedTopics;
 use super::differences::{self, Comparison, GROUP, Profile, TOPIC};
 use super::error::MoveError;
 
@@ -33,6 +33,7 @@ impl Plan {
     pub async fn read(
         sources: &[Broker],
         selected: &dyn Fn(&str) -> bool,
+        supported: SupportedTopics,
     ) -> Result<Plan, MoveError> {
         let mut plan = Plan::default();
         let mut comparison = Comparison::default();
@@ -43,7 +44,7 @@ impl Plan {
                 offsets: source.offsets(&BTreeSet::new()).await?,
                 ..Tables::default()
             };
-            let copied = copied_topics(source, &tables, selected)?;
+            let copied = copied_topics(source, &tables, selected, supported)?;
             tables
                 .topics
                 .topic_config_table
@@ -122,7 +123,7 @@ impl Plan {
                 .get(name)
                 .is_none_or(|found| has_defaults(found) && !has_defaults(settings))
             {
-                target.call(&put_group(name, settings.clone())).await?;
+                target.ask(&put_group(name, settings.clone())).await?;
             }
         }
         let mut existing = target.topics().await?.topic_config_table;
@@ -175,9 +176,7 @@ impl Plan {
                     "topic": topic, "consumerGroup": group, "mode": row.mode,
                     "popShareQueueNum": row.pop_share_queue_num,
                 });
-                target
-                    .call(&Request::new(code::SET_MESSAGE_REQUEST_MODE).with_body(body.to_string()))
-                    .await?;
+                target.ask(&admin::set_request_mode(&body)).await?;
             }
         }
         Ok(())
@@ -194,38 +193,29 @@ fn copied_topics(
     source: &Broker,
     tables: &Tables,
     selected: &dyn Fn(&str) -> bool,
+    supported: SupportedTopics,
 ) -> Result<BTreeSet<String>, MoveError> {
     let all = tables.topics.topic_config_table.keys().cloned();
     let (mut copied, excluded): (Vec<_>, Vec<_>) = all.partition(|name| selected(name));
     if !source.is_quorumlog() {
-        let mut findings = Findings::default();
-        let mut catalog = Catalog::new(tables, &excluded, &mut findings);
-        catalog.check_priority_order(&source.conf, &mut findings);
-        MoveError::join(
-            findings
-                .obstacles
-                .into_iter()
-                .map(|why| MoveError::Unsupported(Box::new(why))),
-        )?;
-        copied = catalog
-            .topics
-            .into_values()
-            .map(|topic| topic.name)
-            .collect();
+        match supported(tables, &source.conf, &excluded) {
+            Ok(topics) => copied = topics,
+            Err(obstacles) => MoveError::join(obstacles.into_iter().map(MoveError::Unsupported))?,
+        }
     }
     copied
         .retain(|name| !is_built_in(name, &source.conf) && names::pop_retry_origin(name).is_none());
     Ok(copied.into_iter().collect())
 }
 
-fn put_group(name: &str, mut settings: Value) -> Request {
+fn put_group(name: &str, mut settings: Value) -> Call<()> {
     let attributes = settings["attributes"].as_object().into_iter().flatten();
     let added = attributes.map(|(key, value)| (format!("+{key}"), value.clone()));
     if let Some((added, fields)) = Some(added.collect()).zip(settings.as_object_mut()) {
         fields.insert("attributes".into(), Value::Object(added));
         fields.insert("groupName".into(), name.into());
     }
-    Request::new(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(settings.to_string())
+    admin::put_group(&settings)
 }
 
 async fn create_closed(target: &Broker, topic: &TopicSettings) -> Result<TopicSettings, MoveError> {
@@ -252,19 +242,10 @@ pub(super) async fn start_at_zero(
 ) -> Result<(), MoveError> {
     let name = &topic.topic_name;
     for queue in 0..topic.read_queue_nums as i32 {
-        let request = |code| {
-            Request::new(code)
-                .with("consumerGroup", group)
-                .with("topic", name)
-                .with("queueId", queue)
-        };
         // RocketMQ 4 ignores `setZeroIfNotFound`, and quorumlog's statistics hide a missing offset.
         let has_offset = if target.is_quorumlog() {
-            let query = request(code::QUERY_CONSUMER_OFFSET).with("setZeroIfNotFound", false);
-            target
-                .find(&query, response::QUERY_NOT_FOUND)
-                .await?
-                .is_some()
+            let query = admin::committed_offset(group, name, queue);
+            target.ask(&query).await?.is_some()
         } else {
             census.tables[target.name()]
                 .offset(name, group, queue)
@@ -272,7 +253,7 @@ pub(super) async fn start_at_zero(
         };
         if !has_offset {
             target
-                .call(&request(code::UPDATE_CONSUMER_OFFSET).with("commitOffset", 0))
+                .ask(&admin::commit_offset(group, name, queue, 0))
                 .await?;
         }
     }

@@ -95,7 +95,8 @@ impl<'a> Spread<'a> {
                     .iter()
                     .any(|name| name == topic)
         };
-        let mut plan = Plan::read(&self.context.leaders(self.sources()).await?, &selected).await?;
+        let sources = self.context.leaders(self.sources()).await?;
+        let mut plan = Plan::read(&sources, &selected, self.context.supported_topics).await?;
         self.require_topics(&plan, self.handed_over)?;
         for topic in plan.topics.values_mut() {
             // The flag also rules out write fronts.

@@ -7,15 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use quorumlog_client::{Pull, Request};
+use quorumlog_client::{Pull, admin};
 use quorumlog_protocol::message::{Record, property};
 use quorumlog_protocol::names::{TIMER_TOPIC, TOOLS_GROUP};
 
 use super::broker::Broker;
 use super::error::MoveError;
 
-/// quorumlog does not serve this request. Its body starts with the time of the next slot to read.
-const GET_TIMER_CHECK_POINT: i32 = 60;
 /// The most pulls of one observation. The next observation continues.
 const PULLS_MAX: usize = 10_000;
 
@@ -49,14 +47,7 @@ impl TimerScan {
                 ..TimerScan::default()
             };
         }
-        let checkpoint = broker
-            .call(&Request::new(GET_TIMER_CHECK_POINT))
-            .await?
-            .body;
-        let read_ms = checkpoint
-            .first_chunk()
-            .ok_or_else(|| broker.malformed("no timer checkpoint"))?;
-        let read_ms = i64::from_be_bytes(*read_ms);
+        let read_ms = broker.ask(&admin::timer_position()).await?;
         for _ in 0..PULLS_MAX {
             self.slots = self.slots.split_off(&read_ms);
             let pull = Pull {

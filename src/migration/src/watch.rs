@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorumlog_broker::import::is_internal;
-use quorumlog_broker::import::tables::TopicTable;
 use quorumlog_client::TopicRoute;
+use quorumlog_client::rocketmq::is_internal;
+use quorumlog_client::rocketmq::tables::TopicTable;
 use quorumlog_protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, is_system_topic};
 use tokio::time::{Instant, sleep};
 

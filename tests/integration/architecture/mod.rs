@@ -69,6 +69,15 @@ fn only_the_drill_and_cluster_commands_import_the_drills() {
 }
 
 #[test]
+fn the_admin_and_deployment_commands_use_only_the_client() {
+    let found =
+        |joins| rules::server_in_tools(parse(CLI), &["admin", "deployment", "client"], joins);
+    // This module gives the moves the rules of the import.
+    check(&[CLI], |_| found(&["admin::broker_group::procedure"]));
+    assert_eq!(found(&[]).len(), 1);
+}
+
+#[test]
 fn data_plane_handlers_do_not_depend_on_remoting() {
     check(&[BROKER], |folder| {
         rules::remoting_in_data_plane(parse(folder))

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::sources::{EXTERNAL, Segments, Sources, module_of};
+use super::sources::{EXTERNAL, Import, Segments, Sources, module_of};
 
 /// Violations of a rule, sorted and without duplicates.
 pub type Violations = BTreeSet<String>;
@@ -89,6 +89,25 @@ pub fn harness_imports(sources: &Sources, allowed: &[&str]) -> Violations {
     modules
         .map(|module| format!("{module} imports quorumlog_drills"))
         .collect()
+}
+
+/// No module in `tools` imports the broker or builds a request by hand, except those in `joins`.
+pub fn server_in_tools(sources: &Sources, tools: &[&str], joins: &[&str]) -> Violations {
+    let inside = [
+        "extern::quorumlog_broker",
+        "extern::quorumlog_client::Request",
+    ];
+    let mut imports = sources.imports();
+    imports.retain(|each| is_within(&each.from, tools) && !is_within(&each.from, joins));
+    imports.retain(|each| is_within(&each.path, &inside));
+    let line = |each: &Import| {
+        format!(
+            "{} imports {}",
+            each.from.join("::"),
+            each.path[1..].join("::")
+        )
+    };
+    imports.iter().map(line).collect()
 }
 
 /// No [`DATA_PLANE`] module imports a [`REMOTING`] module or reads the frame of a request.

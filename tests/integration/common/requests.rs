@@ -1,7 +1,7 @@
 //! Requests that only the tests send: queue locks, send-back, batches, heartbeats, member lists and
 //! offset queries.
 
-use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_client::status::GroupReport;
 use quorumlog_drills::wire::{
     Connection, Consumer, Frame, Message, Pull, Record, SendForm, SendOptions, SendOutcome,
     WireError, batch_body, code,

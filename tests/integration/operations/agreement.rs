@@ -1,6 +1,6 @@
 //! Members whose files differ, and the group address that they check.
 
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_client::status::{GroupReport, State};
 
 use crate::common::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorumlog_broker::handlers::status::health::State;
+use quorumlog_client::status::State;
 use quorumlog_protocol::codes::request::EXCHANGE_BROKER_HA_INFO;
 
 use super::document::Runbook;

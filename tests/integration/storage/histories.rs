@@ -1,6 +1,6 @@
 //! Volumes that return after the group has continued without them, as clients and operators see it.
 
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_client::status::{GroupReport, State};
 
 use crate::common::pair::send;
 use crate::common::prelude::*;

@@ -12,7 +12,7 @@ pub(crate) mod context;
 pub(crate) mod naming;
 mod node;
 mod pending;
-pub mod placement;
+pub(crate) mod placement;
 mod pop;
 mod produce;
 mod pull;

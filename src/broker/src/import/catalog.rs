@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_client::rocketmq::tables::Tables;
+use quorumlog_client::rocketmq::{BrokerConf, DroppedAttributes, is_internal};
 use quorumlog_protocol::attributes::{CLEANUP_POLICY, MESSAGE_TYPE, QUEUE_TYPE};
 use quorumlog_protocol::body::TopicSettings;
 use quorumlog_protocol::body::groups::GroupSettings;
@@ -10,10 +12,7 @@ use quorumlog_store::{SubscriptionGroupConfig, TopicConfig};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::attributes::DroppedAttributes;
 use super::error::{Findings, ImportError};
-use super::source::conf::BrokerConf;
-use super::tables::Tables;
 use crate::handlers::context::attributes::is_priority;
 use crate::handlers::requested_group;
 
@@ -111,20 +110,29 @@ impl Catalog {
     }
 }
 
-/// Returns whether RocketMQ uses a topic only for its own bookkeeping.
-pub fn is_internal(topic: &str) -> bool {
-    names::is_pending_topic(topic)
-        || names::has_system_prefix(topic)
-        || topic == names::TRANSACTION_OP_TOPIC
-        || topic.starts_with("RMQ_SYS_ROCKSDB_")
-}
-
-/// Returns whether a broker with the configuration `conf` creates `topic` without being asked.
-pub fn is_built_in(topic: &str, conf: &BrokerConf) -> bool {
-    let cluster = conf.value("brokerClusterName").unwrap_or("DefaultCluster");
-    names::is_system_topic(topic)
-        || [Some(cluster), conf.value("brokerName")].contains(&Some(topic))
-        || topic == names::reply_topic(cluster)
+/// Returns quorumlog's names for the topics in `tables`, except those in `excluded`. `conf` is the
+/// configuration of their broker.
+///
+/// # Errors
+///
+/// Returns the cause and the remedy for each topic or consumer group that quorumlog cannot have.
+pub fn supported_topics(
+    tables: &Tables,
+    conf: &BrokerConf,
+    excluded: &[String],
+) -> Result<Vec<String>, Vec<String>> {
+    let mut findings = Findings::default();
+    let mut catalog = Catalog::new(tables, excluded, &mut findings);
+    catalog.check_priority_order(conf, &mut findings);
+    if findings.obstacles.is_empty() {
+        Ok(catalog
+            .topics
+            .into_values()
+            .map(|topic| topic.name)
+            .collect())
+    } else {
+        Err(findings.obstacles.iter().map(ToString::to_string).collect())
+    }
 }
 
 /// Returns quorumlog's name for a topic. RocketMQ's POP retry topic `%RETRY%group_topic` becomes

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_client::rocketmq::tables::Tables;
 use quorumlog_protocol::names;
 use quorumlog_protocol::pop::RequestMode;
 use quorumlog_store::format::pop::{Pop, PopQueue, PopSelection};
@@ -14,7 +15,6 @@ use super::error::{Findings, ImportError};
 use super::pending::pops::{Delivery, InFlight};
 use super::queues::Queues;
 use super::report::Report;
-use super::tables::Tables;
 
 /// The bound on an imported pop time and invisible time, in milliseconds.
 const TIME_MAX_MS: i64 = 1 << 50;

@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorumlog_client::rocketmq::is_internal;
 use quorumlog_config::Config;
 use quorumlog_protocol::message::{BODY_BYTES_MAX, NewRecord, Record, property, push_property};
 use quorumlog_protocol::names::{self, QUEUES_MAX, SCHEDULE_TOPIC, TIMER_TOPIC};
 use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_store::{Command, TopicConfig};
 
-use super::catalog::{Catalog, is_internal};
+use super::catalog::Catalog;
 use super::consumers;
 use super::error::{Findings, ImportError};
 use super::pending::scheduled::due_ms;

@@ -13,7 +13,6 @@
 //!
 //! A dry run executes steps 1 to 3 and discards the output. The source is never written.
 
-mod attributes;
 mod catalog;
 mod consumers;
 mod convert;
@@ -22,25 +21,23 @@ mod pending;
 mod queues;
 mod report;
 mod source;
-pub mod tables;
 pub(crate) mod target;
 mod unplaced;
 
 use std::path::PathBuf;
 
+use quorumlog_client::rocketmq::BrokerConf;
 use quorumlog_config::Config;
 use quorumlog_runtime::env::Env;
 
-pub use self::attributes::DroppedAttributes;
-pub use self::catalog::{Catalog, is_built_in, is_internal};
+use self::catalog::Catalog;
+pub use self::catalog::supported_topics;
 use self::convert::Conversion;
 pub use self::error::{Findings, ImportError};
-pub use self::pending::pops::is_checkpoint;
 use self::queues::Queues;
 pub use self::report::{Progress, QueueReport, RecordCounts, Report};
 use self::source::Source;
-pub use self::source::conf::BrokerConf;
-pub use self::source::features::BY_KEY;
+pub use self::source::conf::load_conf;
 use self::target::{Discard, Sink, Target};
 
 /// The parameters of an import.

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorumlog_client::rocketmq::{BrokerConf, is_built_in, is_internal};
 use quorumlog_protocol::message::{Record, SYS_FLAG_PREPARED};
 use quorumlog_protocol::names::{self, QUEUES_MAX};
 
-use super::catalog::{Catalog, is_built_in, is_internal};
+use super::catalog::Catalog;
 use super::error::{Findings, ImportError, LOG_END};
 use super::pending::is_tracked;
 use super::source::Source;
 use super::source::commit_log::End;
-use super::source::conf::BrokerConf;
 use super::source::consume_queue::{ConsumeQueue, Place};
 use super::source::files::list;
 

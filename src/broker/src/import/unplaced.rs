@@ -9,12 +9,12 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_client::rocketmq::tables::TopicTable;
 use quorumlog_protocol::message::{Record, SYS_FLAG_PREPARED};
 
 use super::error::Findings;
 use super::pending::is_tracked;
 use super::report::RecordCounts;
-use super::tables::TopicTable;
 
 /// The most topics that are named for deleted records, and for lost records.
 const NAMED_TOPICS_MAX: usize = 100;

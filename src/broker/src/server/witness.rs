@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use quorumlog_api::{Cause, ClientResponse, Principal};
+use quorumlog_client::status;
 use quorumlog_limits::ClaimedIdentity;
 use quorumlog_protocol::codes::request::GET_BROKER_RUNTIME_INFO;
 use quorumlog_protocol::frame::{Frame, Reply};
@@ -18,7 +19,6 @@ use super::remoting::client::{Client, ReplySlot};
 use super::remoting::read::Handler;
 use super::remoting::{Arrival, Encoder};
 use crate::handlers::controller_metadata;
-use crate::handlers::status::report;
 use crate::handlers::status::witness::Witness;
 
 pub(super) const NO_USERS: &str = "this node is a witness, and has no users. Use a data node";
@@ -77,7 +77,7 @@ impl Handler for StatusPort {
             slot.send(encoder.encode(Err(Cause::Unsupported.refusal(NO_CLIENTS))));
         } else {
             let witness = self.witness.clone();
-            let of = frame.header.ext.text(report::FIELD).map(str::to_string);
+            let of = frame.header.ext.text(status::FIELD).map(str::to_string);
             self.tasks.spawn_finite("witness status", async move {
                 let reply = witness.runtime_info(of.as_deref()).await;
                 slot.send(encoder.encode(reply.map(ClientResponse::from)));

@@ -3,18 +3,14 @@
 //! A password is generated or read from standard input. It is never an argument, because other
 //! users of the machine can read arguments.
 
-use quorumlog_client::Request;
 use quorumlog_client::tls::generate_secret;
+use quorumlog_client::{Call, admin};
+use quorumlog_protocol::access::Secret;
 use quorumlog_protocol::access::wire::UserInfo;
-use quorumlog_protocol::access::{Secret, password};
-use quorumlog_protocol::body;
-use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::CliError;
-use crate::admin::broker::Broker;
 use crate::admin::cluster::{Cluster, Common, PerGroup};
 use crate::args::Confirm;
 
@@ -66,7 +62,7 @@ pub(crate) struct UserArgs {
 pub(crate) fn run(command: UserCommand) -> Result<(), CliError> {
     match command {
         UserCommand::List(common) => common.run(list),
-        UserCommand::Create(user) => put(code::AUTH_CREATE_USER, !user.password_stdin, &user),
+        UserCommand::Create(user) => put(admin::create_user, !user.password_stdin, &user),
         UserCommand::Update { user, new_password } => {
             if !(new_password || user.password_stdin)
                 && user.user_type.is_none()
@@ -77,7 +73,7 @@ pub(crate) fn run(command: UserCommand) -> Result<(), CliError> {
                      --status",
                 ));
             }
-            put(code::AUTH_UPDATE_USER, new_password, &user)
+            put(admin::update_user, new_password, &user)
         }
         UserCommand::Delete {
             name,
@@ -88,7 +84,7 @@ pub(crate) fn run(command: UserCommand) -> Result<(), CliError> {
 }
 
 fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliError> {
-    let request = Request::new(code::AUTH_DELETE_USER).with("username", name);
+    let request = admin::delete_user(name);
     let mut found = find(cluster, name)?;
     let action = format!("delete the user {name} and its policies");
     let json = json!({"user": name});
@@ -99,35 +95,14 @@ fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliErro
     cluster.print_change(&found, &json, &format!("deleted the user {name}"))
 }
 
-/// Returns the body of a response, or `None` if the broker has found nothing.
-pub(in crate::admin) fn fetch<T: DeserializeOwned>(
-    broker: &Broker,
-    request: &Request,
-) -> Result<Option<T>, CliError> {
-    broker.change(async |node| {
-        let response = node.call(request).await?;
-        (!response.body.is_empty())
-            .then(|| response.json())
-            .transpose()
-    })
-}
-
 /// Returns the broker groups that have the user, and fails if there is none. The broker accepts the
 /// removal of an absent user or policy, which would hide a misspelt name.
 pub(super) fn find<'a>(
     cluster: &'a Cluster,
     name: &str,
 ) -> Result<PerGroup<'a, UserInfo>, CliError> {
-    let request = Request::new(code::AUTH_GET_USER).with("username", name);
     let absent = format!("the user {name} does not exist. See `quorumlog user list`");
-    cluster.find(|broker| fetch(broker, &request), absent)
-}
-
-/// Returns the request that creates or updates a user.
-pub(super) fn request(code: i32, name: &str, user: &UserInfo) -> Request {
-    Request::new(code)
-        .with("username", name)
-        .with_body(body::json(user))
+    cluster.find(|broker| broker.submit(&admin::user(name)), absent)
 }
 
 /// One row of `user list`.
@@ -139,10 +114,9 @@ struct UserRow {
 }
 
 fn list(cluster: &Cluster) -> Result<(), CliError> {
-    let request = Request::new(code::AUTH_LIST_USER);
     let mut rows = Vec::new();
-    for (broker, users) in cluster.ask(|broker| fetch::<Vec<UserInfo>>(broker, &request))? {
-        rows.extend(users.into_iter().flatten().map(|user| {
+    for (broker, users) in cluster.ask(|broker| broker.submit(&admin::users(false)))? {
+        rows.extend(users.into_iter().map(|user| {
             let row = UserRow {
                 user: user.username,
                 r#type: user.user_type,
@@ -155,7 +129,11 @@ fn list(cluster: &Cluster) -> Result<(), CliError> {
     cluster.print(&rows, &cluster.table(&columns, &rows, "no users"))
 }
 
-fn put(code: i32, generates: bool, args: &UserArgs) -> Result<(), CliError> {
+fn put(
+    call: fn(&str, &UserInfo, bool) -> Call<()>,
+    generates: bool,
+    args: &UserArgs,
+) -> Result<(), CliError> {
     let generated = generates
         .then(generate_secret)
         .transpose()
@@ -167,8 +145,8 @@ fn put(code: i32, generates: bool, args: &UserArgs) -> Result<(), CliError> {
         user_type: args.user_type.clone(),
         user_status: args.status.clone(),
     };
-    let (name, request) = (&args.name, request(code, &args.name, &user));
-    let request = request.with(password::ALLOW_WEAK, args.allow_weak_password);
+    let name = &args.name;
+    let request = call(name, &user, args.allow_weak_password);
     args.common.change(|cluster| {
         let saved = cluster.apply(|broker| broker.submit(&request))?;
         let json = cluster.on(&saved, json!({"user": name, "password": generated}));

@@ -1,7 +1,6 @@
 //! `quorumlog retention` and `quorumlog replica`: remove expired messages and lost replicas.
 
-use quorumlog_client::Request;
-use quorumlog_protocol::codes::request as code;
+use quorumlog_client::admin;
 use serde_json::json;
 
 use super::settings::BrokerSettings;
@@ -32,7 +31,7 @@ impl RetentionCommand {
             if !cluster.confirm(confirm, &found, &json, &action)? {
                 return Ok(());
             }
-            let request = Request::new(code::DELETE_EXPIRED_COMMITLOG);
+            let request = admin::delete_expired();
             cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
             cluster.print_change(&found, &json, &format!("started the deletion of {what}"))
         })
@@ -59,8 +58,7 @@ impl ReplicaCommand {
             confirm,
             common,
         } = self;
-        let request = Request::new(code::CONTROLLER_CLEAN_BROKER_DATA)
-            .with("brokerControllerIdsToClean", broker_id);
+        let request = admin::remove_replica(broker_id);
         common.change(|cluster| {
             cluster.require_one("a brokerId")?;
             let json = json!({"broker_id": broker_id});

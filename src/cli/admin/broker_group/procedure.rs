@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorumlog_broker::import::supported_topics;
 use quorumlog_migration::{
     AccountOptions, Backlog, Context, DrainReport, Event, MoveError, Preview,
 };
@@ -38,6 +39,7 @@ impl Servers {
         let mut context = Context::new(
             client::connector(REQUEST_TIMEOUT),
             &self.namesrv,
+            supported_topics,
             Box::new(report),
         );
         for options in options {

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_client::Request;
-use quorumlog_config::live::{OVERRIDDEN, Values, as_properties, check_changes};
+use quorumlog_client::admin;
+use quorumlog_config::live::{Values, as_properties, check_changes};
 use quorumlog_config::raw_properties;
-use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 use serde_json::json;
 
@@ -79,12 +78,12 @@ pub(in crate::admin) struct BrokerSettings {
 
 impl BrokerSettings {
     pub fn read(broker: &Broker) -> Result<BrokerSettings, CliError> {
-        let reply = broker.call(Request::new(code::GET_BROKER_CONFIG).with(OVERRIDDEN, true))?;
+        let texts = broker.ask(&admin::settings())?;
         let invalid = |line| CliError::new(format!("cannot decode line {line} of the settings"));
-        let overridden = reply.ext.text(OVERRIDDEN).unwrap_or_default();
+
         Ok(BrokerSettings {
-            effective: raw_properties(&String::from_utf8_lossy(&reply.body)).map_err(invalid)?,
-            overridden: raw_properties(overridden).map_err(invalid)?,
+            effective: raw_properties(&texts.effective).map_err(invalid)?,
+            overridden: raw_properties(&texts.overridden).map_err(invalid)?,
         })
     }
 
@@ -151,7 +150,7 @@ fn change(cluster: &Cluster, changes: &Values, confirm: Confirm) -> Result<(), C
     if !cluster.confirm(confirm, &found, &json, &format!("change {what}"))? {
         return Ok(());
     }
-    let request = Request::new(code::UPDATE_BROKER_CONFIG).with_body(as_properties(changes));
+    let request = admin::change_settings(as_properties(changes));
     cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
     cluster.print_change(&found, &json, &format!("changed {what}"))
 }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_client::Request;
-use quorumlog_protocol::codes::request as code;
+use quorumlog_client::admin;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -48,8 +47,7 @@ impl ClientsArgs {
             let clients = body["connectionSet"].as_array().into_iter().flatten();
             rows.extend(clients.map(|client| row("consumer", &group, client, "clientAddr")));
         }
-        let producers: BTreeMap<String, Vec<Value>> =
-            broker.member(Request::new(code::GET_ALL_PRODUCER_INFO), "data")?;
+        let producers: BTreeMap<String, Vec<Value>> = broker.ask(&admin::producers())?;
         for (group, clients) in producers.iter().filter(|(group, _)| is_selected(group)) {
             rows.extend(
                 clients

@@ -1,8 +1,7 @@
 //! The part of `quorumlog group lag` that shows the unread messages that retention has deleted.
 
-use quorumlog_client::Request;
+use quorumlog_client::admin;
 use quorumlog_protocol::body::stats::DeletedUnread;
-use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 
 use crate::CliError;
@@ -29,17 +28,10 @@ pub(super) enum LossRow {
 }
 
 pub(super) fn of(cluster: &Cluster, group: &str, topic: Option<&str>) -> Result<Losses, CliError> {
-    let request = || {
-        Request::new(code::GET_CONSUME_STATS)
-            .with("consumerGroup", group)
-            .with("topic", topic.unwrap_or_default())
-            .with(DeletedUnread::FIELD, "true")
-    };
     let mut rows = Vec::new();
     let mut text = String::new();
-    for (broker, reply) in cluster.ask(|broker| broker.call(request()))? {
-        // An older broker ignores the field, and returns the statistics.
-        let Ok(losses) = reply.json::<Vec<DeletedUnread>>() else {
+    for (broker, losses) in cluster.ask(|broker| broker.ask(&admin::losses(group, topic)))? {
+        let Some(losses) = losses else {
             rows.push(cluster.row(
                 broker,
                 LossRow::Uncounted {

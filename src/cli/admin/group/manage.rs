@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use quorumlog_api::reasons;
-use quorumlog_client::Request;
+use quorumlog_client::admin;
 use quorumlog_protocol::attributes::{self, KEEP_UNREAD, PRIORITY_FACTOR, Scope, has_effect};
 use quorumlog_protocol::body::connections::CONFLICTING_TOPICS;
 use quorumlog_protocol::body::groups::GroupSettings;
-use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -209,8 +208,7 @@ fn only_settings(config: &Value) -> Option<Settings> {
 /// Returns the `SubscriptionGroupConfig` of a group, or `None` if the broker group lacks it.
 fn config_of(broker: &Broker, group: &str) -> Result<Option<Value>, CliError> {
     // This request brings the node up to date, but it returns the defaults for an unknown group.
-    let fresh = Request::new(code::GET_SUBSCRIPTIONGROUP_CONFIG).with("group", group);
-    broker.find(fresh, response::SUBSCRIPTION_GROUP_NOT_EXIST)?;
+    broker.ask(&admin::group(group))?;
     Ok(broker.group_configs()?.remove(group))
 }
 
@@ -309,8 +307,7 @@ fn put(broker: &Broker, group: &str, mut settings: Settings) -> Result<(), CliEr
         }
     }
     settings.insert("attributes".into(), changes.into());
-    let request = Request::new(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
-    broker.submit(&request.with_body(json!(settings).to_string()))
+    broker.submit(&admin::put_group(&settings.into()))
 }
 
 /// Like [`Confirm::ask`], but asks only if `settings` make the group drop messages.
@@ -402,7 +399,7 @@ fn set_mode(cluster: &Cluster, group: &str, topic: &str, mode: &str) -> Result<(
     let mut found = cluster.find(|broker| broker.find_topic(topic), no_such_topic(topic))?;
     let mode = mode.to_uppercase();
     let body = json!({"consumerGroup": group, "topic": topic, "mode": mode});
-    let request = Request::new(code::SET_MESSAGE_REQUEST_MODE).with_body(body.to_string());
+    let request = admin::set_request_mode(&body);
     cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
     let json = json!({"group": group, "topic": topic, "mode": mode});
     let text = format!("group {group} consumes {topic} in {mode} mode");
@@ -478,9 +475,8 @@ pub(super) fn delete_at(broker: &Broker, group: &str) -> Result<(), CliError> {
     // The group is deleted last, so that an interrupted command can be repeated.
     for topic in [names::retry_topic(group), names::dlq_topic(group)] {
         if broker.find_topic(&topic)?.is_some() {
-            broker.submit(&Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", topic))?;
+            broker.submit(&admin::delete_topic(&topic))?;
         }
     }
-    let request = Request::new(code::DELETE_SUBSCRIPTIONGROUP).with("groupName", group);
-    broker.submit(&request.with("cleanOffset", true))
+    broker.submit(&admin::delete_group(group))
 }

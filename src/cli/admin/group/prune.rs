@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_client::Request;
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_client::admin;
 use quorumlog_protocol::names;
 use serde_json::{Value, json};
 
@@ -18,19 +17,18 @@ use crate::args::Confirm;
 
 /// Returns each group, and whether it has the settings of an automatically created group.
 fn groups_of(broker: &Broker) -> Result<BTreeMap<String, bool>, CliError> {
-    let unknown = Request::new(code::GET_SUBSCRIPTIONGROUP_CONFIG).with("group", "quorumlog-prune");
-    let reply = broker.find(unknown, response::SUBSCRIPTION_GROUP_NOT_EXIST)?;
-    let reply = reply.ok_or_else(|| {
-        CliError::new("consumers may not create groups here, so use `quorumlog group delete`")
-    })?;
-    let mut defaults: Value = reply.json().map_err(CliError::of)?;
-    let all = Request::new(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG);
-    let all: BTreeMap<String, Value> = broker.member(all, "subscriptionGroupTable")?;
-    let modes = Request::new(code::GET_ALL_MESSAGE_REQUEST_MODE);
-    let modes: BTreeMap<String, Value> = broker.member(modes, "messageRequestModeMap")?;
+    let mut defaults = broker
+        .ask(&admin::group("quorumlog-prune"))?
+        .ok_or_else(|| {
+            CliError::new("consumers may not create groups here, so use `quorumlog group delete`")
+        })?;
+    let all = broker.group_configs()?;
+    let modes = broker
+        .ask(&admin::request_modes())?
+        .message_request_mode_map;
     let compared = all.into_iter().map(|(name, settings)| {
         defaults["groupName"] = json!(name);
-        let has_mode = modes.values().any(|groups| groups.get(&name).is_some());
+        let has_mode = modes.values().any(|groups| groups.contains_key(&name));
         (name, settings == defaults && !has_mode)
     });
     Ok(compared.collect())
@@ -48,10 +46,10 @@ fn is_used_at(broker: &Broker, group: &str) -> Result<bool, CliError> {
         }
     }
     // A deletion also orphans the transactions of a producer group with the same name.
-    let transactions = Request::new(code::LIST_TRANSACTIONS).with("producerGroup", group);
+    let transactions = admin::transactions::<Value>(group, 0..i64::MAX);
     Ok(broker.consumers(group)?.0 > 0
         || !broker.progress(group, None)?.is_empty()
-        || broker.member::<u64>(transactions, "open")? > 0)
+        || broker.ask(&transactions)?["open"] != 0)
 }
 
 fn is_unused(cluster: &Cluster, group: &str) -> Result<bool, CliError> {

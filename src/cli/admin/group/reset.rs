@@ -6,10 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_client::Request;
+use quorumlog_client::{Call, admin};
 use quorumlog_protocol::body::MessageQueue;
 use quorumlog_protocol::body::stats::{Progress, QueueEnds};
-use quorumlog_protocol::codes::request as code;
 use serde::Serialize;
 use serde_json::json;
 
@@ -214,17 +213,11 @@ impl Reset<'_> {
         Ok(Some(Done { before, lag, undo }))
     }
 
-    fn requests(&self, target: &Target, queues: usize) -> Result<Vec<Request>, CliError> {
-        let to_time = |ms: i64| {
-            Request::new(code::INVOKE_BROKER_TO_RESET_OFFSET)
-                .with("group", self.group)
-                .with("topic", self.topic)
-                .with("timestamp", ms)
-                .with("isForce", true)
-        };
-        let to_offset = |(queue, offset)| to_time(0).with("queueId", queue).with("offset", offset);
+    fn requests(&self, target: &Target, queues: usize) -> Result<Vec<Call<()>>, CliError> {
+        let to_offset =
+            |(queue, offset)| admin::reset_to_offset(self.group, self.topic, queue, offset);
         Ok(match target {
-            Target::Time(ms) => vec![to_time(*ms)],
+            Target::Time(ms) => vec![admin::reset_to_time(self.group, self.topic, *ms)],
             Target::Offsets(offsets) => {
                 let offsets = self.retained(offsets, queues)?;
                 offsets.into_iter().enumerate().map(to_offset).collect()

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorumlog_client::Request;
+use quorumlog_client::admin;
 use quorumlog_migration::differences::{Comparison, Difference};
-use quorumlog_protocol::codes::request as code;
 
 use crate::admin::output::counted;
 use crate::client::{self, concurrently};
@@ -31,11 +30,8 @@ impl Across {
         }
         let tables = concurrently(addresses.values(), |address| {
             client::call_first(address, TIMEOUT, async |node| {
-                let topics = node.call(&Request::new(code::GET_ALL_TOPIC_CONFIG)).await?;
-                let groups = node
-                    .call(&Request::new(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG))
-                    .await?;
-                Ok((topics.json()?, groups.json()?))
+                let topics = node.ask(&admin::topics()).await?;
+                Ok((topics, node.ask(&admin::groups()).await?))
             })
         });
         let mut comparison = Comparison::default();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use quorumlog_api::reasons;
-use quorumlog_broker::handlers::status::health::Health;
+use quorumlog_client::status::Health;
 use quorumlog_raft::log::{base_name, is_rehearsal, supersedes};
 
 use super::nodes::{NodeStatus, best_informed, reports};
@@ -59,7 +59,7 @@ pub(super) fn amend(mut health: Health, latest: &str, others: &Others) -> Health
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_broker::handlers::status::health::{NodeReport, State};
+    use quorumlog_client::status::{NodeReport, State};
 
     use super::*;
 

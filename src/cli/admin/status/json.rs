@@ -4,9 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorumlog_api::{Names, Reason};
-use quorumlog_broker::handlers::status::health::{
-    AddressReport, Member, NodeReport, Probe, Replica, Tail,
-};
+use quorumlog_client::status::{AddressReport, Member, NodeReport, Probe, Replica, Tail};
 use quorumlog_migration::differences::Difference;
 use quorumlog_raft::Role;
 use serde::Serialize;

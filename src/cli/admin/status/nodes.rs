@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use quorumlog_broker::handlers::status::health::{Member, NodeReport};
 use quorumlog_client::ClientError;
+use quorumlog_client::status::{Member, NodeReport};
 use quorumlog_config::standby_broker_id;
 use quorumlog_protocol::codes::response;
 use quorumlog_raft::Role;

@@ -13,6 +13,10 @@ const FOLLOWER: &str = r#"{"group":"G","name":"n0","role":"follower","term":7,"l
     "ready":false,"appended":118,"durable":118,"applied":117,
     "end_position":4900,"applied_position":4800,"lease_ms":300,"send_results":{"SEND_OK":2}}"#;
 
+fn decode(body: &[u8]) -> Result<NodeReport, ClientError> {
+    of_quorumlog(serde_json::from_slice(body).unwrap())
+}
+
 fn node(address: &str, body: &str) -> NodeStatus {
     NodeStatus {
         address: address.into(),

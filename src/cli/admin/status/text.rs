@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_broker::handlers::status::health::{Member, NodeReport, Replica};
+use quorumlog_client::status::{Member, NodeReport, Replica};
 
 use super::nodes::{
     NodeStatus, best_informed, broker_id, leader, missing_witnesses, reports, role_name,

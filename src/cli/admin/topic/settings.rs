@@ -2,11 +2,10 @@
 //!
 //! RocketMQ's request replaces all settings, so an update reads them from each broker group first.
 
-use quorumlog_client::Request;
+use quorumlog_client::{Call, admin};
 use quorumlog_protocol::attributes::{MESSAGE_TYPE, PRIORITY};
 use quorumlog_protocol::body::TopicSettings;
-use quorumlog_protocol::codes::request as code;
-use quorumlog_protocol::names::{AUTO_CREATE_TOPIC, QUEUES_MAX};
+use quorumlog_protocol::names::QUEUES_MAX;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
 use serde::Serialize;
 use serde_json::json;
@@ -183,7 +182,7 @@ fn describe(before: &TopicSettings, after: &TopicSettings) -> String {
 }
 
 /// Returns the request that creates a topic.
-pub(super) fn creation(name: &str, queues: u32, kind: &MessageType) -> Request {
+pub(super) fn creation(name: &str, queues: u32, kind: &MessageType) -> Call<()> {
     let topic = TopicSettings {
         topic_name: name.to_string(),
         read_queue_nums: queues,
@@ -197,17 +196,8 @@ pub(super) fn creation(name: &str, queues: u32, kind: &MessageType) -> Request {
     request(&topic, kind)
 }
 
-fn request(topic: &TopicSettings, kind: &MessageType) -> Request {
+fn request(topic: &TopicSettings, kind: &MessageType) -> Call<()> {
     // The broker keeps the attributes that the request does not name.
     let attribute = kind.name().map(|name| format!("+{MESSAGE_TYPE}={name}"));
-    Request::new(code::UPDATE_AND_CREATE_TOPIC)
-        .with("topic", &topic.topic_name)
-        .with("defaultTopic", AUTO_CREATE_TOPIC)
-        .with("readQueueNums", topic.read_queue_nums)
-        .with("writeQueueNums", topic.write_queue_nums)
-        .with("perm", topic.perm)
-        .with("topicFilterType", &topic.topic_filter_type)
-        .with("topicSysFlag", topic.topic_sys_flag)
-        .with("order", topic.order)
-        .with("attributes", attribute.unwrap_or_default())
+    admin::put_topic(topic, &attribute.unwrap_or_default())
 }

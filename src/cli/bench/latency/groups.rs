@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlog_client::{ClientError, Connection, Pull, Request};
-use quorumlog_protocol::codes::request;
+use quorumlog_client::{ClientError, Connection, admin};
 
 use super::consumer::Consumer;
 use crate::CliError;
@@ -64,9 +63,7 @@ impl Drop for Groups<'_> {
         for target in self.targets {
             let deleted = call_first(&target.address, TIMEOUT, async |broker| {
                 for name in &self.names {
-                    let delete = Request::new(request::DELETE_SUBSCRIPTIONGROUP);
-                    let delete = delete.with("groupName", name).with("cleanOffset", true);
-                    broker.call(&delete).await?;
+                    broker.ask(&admin::delete_group(name)).await?;
                 }
                 Ok(())
             });
@@ -85,9 +82,11 @@ async fn max_offsets(
 ) -> Result<Vec<i64>, ClientError> {
     let mut offsets = Vec::new();
     for queue in 0..queues {
-        let request = Request::new(request::GET_MAX_OFFSET);
-        let request = request.with("topic", topic).with("queueId", queue);
-        offsets.push(broker.call(&request).await?.number("offset")?);
+        offsets.push(
+            broker
+                .ask(&admin::max_offset(topic, queue.cast_signed()))
+                .await?,
+        );
     }
     Ok(offsets)
 }
@@ -99,17 +98,12 @@ async fn create_group(
     topic: &str,
     offsets: &[i64],
 ) -> Result<(), ClientError> {
-    let settings = serde_json::json!({ "groupName": group }).to_string();
-    let create = Request::new(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
-    broker.call(&create.with_body(settings)).await?;
-    for (queue_id, &offset) in (0..).zip(offsets) {
-        let position = Pull {
-            group: group.to_owned(),
-            topic: topic.to_owned(),
-            queue_id,
-            offset,
-        };
-        broker.commit_offset(&position, offset).await?;
+    let settings = serde_json::json!({ "groupName": group });
+    broker.ask(&admin::put_group(&settings)).await?;
+    for (queue, &offset) in (0..).zip(offsets) {
+        broker
+            .ask(&admin::commit_offset(group, topic, queue, offset))
+            .await?;
     }
     Ok(())
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use indicatif::HumanBytes;
-use quorumlog_broker::handlers::placement::rules::{copies_without, may_stop};
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_client::status::placement::{copies_without, may_stop};
+use quorumlog_client::status::{GroupReport, State};
 use quorumlog_protocol::codes::response;
 
 use super::error::{ApplyError, RestoreError};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_client::status::GroupReport;
 use quorumlog_config::live::Values;
 
 use crate::client::RequestError;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
+use quorumlog_client::status::{GroupReport, Member, NodeReport};
 
 use super::survey::{Target, leader};
 

@@ -21,7 +21,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_broker::handlers::status::health::NodeReport;
+use quorumlog_client::status::NodeReport;
 
 use super::certificate;
 use super::decisions::Decisions;

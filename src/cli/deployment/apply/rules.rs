@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_broker::handlers::status::health::State;
+use quorumlog_client::status::State;
 use quorumlog_config::live::Values;
 use quorumlog_config::{BrokerRole, node_id, without_secrets};
 

@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorumlog_broker::handlers::status::backup;
-use quorumlog_broker::handlers::status::health::State;
+use quorumlog_client::status::{State, backup_warnings};
 
 use super::decisions::Decisions;
 use super::error::ApplyError;
@@ -217,7 +216,7 @@ pub(super) fn describe(plan: &Plan, surveys: &[Survey]) -> String {
             ));
         }
         for node in observed.report.iter().flat_map(|report| report.reports()) {
-            for warning in backup::warnings(node) {
+            for warning in backup_warnings(node) {
                 lines.push(format!("warning: {} of {name}: {warning}", node.label));
             }
         }

@@ -12,11 +12,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorumlog_broker::handlers::status::health::GroupReport;
-use quorumlog_client::{ClientError, Connection, Connector, Request};
-use quorumlog_config::live::{OVERRIDDEN, Values};
+use quorumlog_client::status::GroupReport;
+use quorumlog_client::{ClientError, Connection, Connector, admin};
+use quorumlog_config::live::Values;
 use quorumlog_config::raw_properties;
-use quorumlog_protocol::codes::request as code;
+use quorumlog_protocol::access::Secret;
+use quorumlog_protocol::access::wire::{self, AclInfo, EntryInfo, PolicyInfo, UserInfo};
 use serde_json::json;
 
 use super::machines::{Change, Fact, Host, HostError, Machines, Script};
@@ -240,22 +241,29 @@ impl Ssh {
     }
 
     async fn create_prometheus_user(&self, node: &Connection) -> Result<(), ClientError> {
-        let request = |code| Request::new(code).with("username", PROMETHEUS_USER);
-        if node
-            .call(&request(code::AUTH_GET_USER))
-            .await?
-            .body
-            .is_empty()
-        {
-            let user = json!({"username": PROMETHEUS_USER, "password": self.prometheus_password});
-            node.call(&request(code::AUTH_CREATE_USER).with_body(user.to_string()))
+        if node.ask(&admin::user(PROMETHEUS_USER)).await?.is_none() {
+            let user = UserInfo {
+                username: Some(PROMETHEUS_USER.to_string()),
+                password: Some(Secret::new(self.prometheus_password.clone())),
+                ..UserInfo::default()
+            };
+            node.ask(&admin::create_user(PROMETHEUS_USER, &user, false))
                 .await?;
         }
-        let subject = format!("User:{PROMETHEUS_USER}");
-        let entry = json!({"resource": "Cluster:*", "actions": ["Get"], "decision": "Allow"});
-        let acl = json!({"subject": subject, "policies": [{"entries": [entry]}]});
-        let allow = Request::new(code::AUTH_UPDATE_ACL).with("subject", subject);
-        node.call(&allow.with_body(acl.to_string())).await.map(drop)
+        let entry = EntryInfo {
+            resource: "Cluster:*".to_string(),
+            actions: vec!["Get".to_string()],
+            source_ips: None,
+            decision: "Allow".to_string(),
+        };
+        let acl = AclInfo {
+            subject: wire::subject(PROMETHEUS_USER),
+            policies: vec![PolicyInfo {
+                policy_type: None,
+                entries: vec![entry],
+            }],
+        };
+        node.ask(&admin::update_acl(&acl)).await
     }
 }
 
@@ -298,29 +306,25 @@ impl Machines for Ssh {
     }
 
     fn overrides(&mut self, address: &str) -> Result<Values, RequestError> {
-        let request = Request::new(code::GET_BROKER_CONFIG).with(OVERRIDDEN, true);
-        let reply = call_with(&self.connector, address, async |node| {
-            node.call(&request).await
+        let texts = call_with(&self.connector, address, async |node| {
+            node.ask(&admin::settings()).await
         })?;
-        let overridden =
-            raw_properties(reply.ext.text(OVERRIDDEN).unwrap_or_default()).unwrap_or_default();
-        let mut values = properties(&String::from_utf8_lossy(&reply.body));
+        let overridden = raw_properties(&texts.overridden).unwrap_or_default();
+        let mut values = properties(&texts.effective);
         values.retain(|key, _| overridden.contains_key(key));
         Ok(values)
     }
 
     fn change(&mut self, address: &str, change: &Change) -> Result<(), RequestError> {
-        call_with(&self.connector, address, async |connection| {
-            let request = match change {
-                Change::Maintenance { node, begins } => Request::new(code::SET_MAINTENANCE)
-                    .with("node", node)
-                    .with("begins", begins),
-                Change::Voter { node, votes } => Request::new(code::SET_VOTER)
-                    .with("node", node)
-                    .with("votes", votes),
-                Change::PrometheusUser => return self.create_prometheus_user(connection).await,
-            };
-            connection.call(&request).await.map(drop)
+        call_with(&self.connector, address, async |connection| match change {
+            Change::Maintenance { node, begins } => {
+                connection.ask(&admin::set_maintenance(node, *begins)).await
+            }
+            Change::Voter { node, votes } => connection
+                .ask(&admin::set_voter(node, *votes))
+                .await
+                .map(drop),
+            Change::PrometheusUser => self.create_prometheus_user(connection).await,
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_broker::handlers::status::health::NodeReport;
+use quorumlog_client::status::NodeReport;
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
 use quorumlog_raft::NodeName;

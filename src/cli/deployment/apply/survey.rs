@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_broker::handlers::status::health::{GroupReport, Member, NodeReport};
+use quorumlog_client::status::{GroupReport, Member, NodeReport};
 use quorumlog_config::live::Values;
 use quorumlog_config::{RetentionConfig, node_id};
 use quorumlog_protocol::codes::response;

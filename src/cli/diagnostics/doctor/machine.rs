@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use procfs::process::{LimitValue, Process};
-use quorumlog_broker::handlers::status::health::GroupReport;
 use quorumlog_broker::server::listener::descriptors_needed;
+use quorumlog_client::status::GroupReport;
 use quorumlog_config::Config;
 use quorumlog_limits::machine_memory_bytes;
 

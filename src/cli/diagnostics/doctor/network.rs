@@ -5,9 +5,9 @@ use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use quorumlog_api::reasons;
-use quorumlog_broker::handlers::status::health::GroupReport;
 use quorumlog_broker::node::listeners::client_ports;
 use quorumlog_client::Connector;
+use quorumlog_client::status::GroupReport;
 use quorumlog_config::{AddressCheck, Config, node_id};
 
 use super::finding::{Finding, Level};

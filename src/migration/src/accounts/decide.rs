@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_broker::import::BrokerConf;
+use quorumlog_client::rocketmq::BrokerConf;
 use quorumlog_protocol::access::wire::{AclInfo, PolicyInfo, UserInfo, policy_type};
 use quorumlog_protocol::access::{
     Change, ChangeError, Kind, Pattern, Policies, PolicyError, User, Users, password,

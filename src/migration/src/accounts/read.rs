@@ -2,18 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_client::{Connector, Request, Response};
+use quorumlog_client::{Call, Connector, admin};
 use quorumlog_protocol::access::plain;
-use quorumlog_protocol::access::wire::{self, AclInfo, UserInfo};
-use quorumlog_protocol::codes::request as code;
-use serde::de::DeserializeOwned;
+use quorumlog_protocol::access::wire::{self, AclInfo};
 
 use super::decide::{ACL_1, AUTHENTICATION, AUTHORIZATION, Listed};
 use crate::broker::Broker;
 use crate::error::MoveError;
-
-/// The request for the content of `plain_acl.yml`. quorumlog does not serve it.
-const GET_BROKER_CLUSTER_ACL_CONFIG: i32 = 54;
 
 #[derive(Default)]
 pub(super) struct Table {
@@ -37,10 +32,8 @@ pub(super) async fn table(
 
 async fn user_table(broker: &Broker, trusted: Option<&Connector>) -> Result<Table, MoveError> {
     let is_native = broker.is_quorumlog();
-    let request = Request::new(code::AUTH_LIST_USER).with(wire::WITH_PASSWORDS, true);
-    let reply = call_privately(broker, &request, trusted).await?;
     let mut table = Table::default();
-    for info in decode::<Vec<UserInfo>>(broker, &reply)? {
+    for info in ask_privately(broker, &admin::users(true), trusted).await? {
         let name = info.username.clone().unwrap_or_default();
         table.users.insert(
             name,
@@ -57,8 +50,7 @@ async fn user_table(broker: &Broker, trusted: Option<&Connector>) -> Result<Tabl
         || conf.is_on(AUTHORIZATION)
         || conf.value("authorizationMetadataProvider").is_some()
     {
-        let reply = broker.call(&Request::new(code::AUTH_LIST_ACL)).await?;
-        for acl in decode::<Vec<AclInfo>>(broker, &reply)? {
+        for acl in broker.ask(&admin::acls()).await? {
             // A policy without a user grants nothing.
             let name = wire::user_of(&acl.subject).ok();
             if let Some(listed) = name.and_then(|name| table.users.get_mut(name)) {
@@ -70,12 +62,9 @@ async fn user_table(broker: &Broker, trusted: Option<&Connector>) -> Result<Tabl
 }
 
 async fn plain_table(broker: &Broker) -> Result<Table, MoveError> {
-    let reply = broker
-        .call(&Request::new(GET_BROKER_CLUSTER_ACL_CONFIG))
-        .await?;
+    let text = broker.ask(&admin::plain_acl()).await?;
     // JSON is a subset of YAML.
-    let converted = plain::convert(&String::from_utf8_lossy(&reply.body))
-        .map_err(|why| broker.malformed(why))?;
+    let converted = plain::convert(&text).map_err(|why| broker.malformed(why))?;
     let users = converted.accounts.into_iter().map(|account| {
         let listed = Listed {
             info: account.info(),
@@ -92,30 +81,16 @@ async fn plain_table(broker: &Broker) -> Result<Table, MoveError> {
 }
 
 /// Sends a request that carries or returns a password, through `trusted` if possible.
-pub(super) async fn call_privately(
+pub(super) async fn ask_privately<T>(
     broker: &Broker,
-    request: &Request,
+    call: &Call<T>,
     trusted: Option<&Connector>,
-) -> Result<Response, MoveError> {
+) -> Result<T, MoveError> {
     match trusted.filter(|_| broker.is_quorumlog()) {
         Some(connector) => connector
-            .call(&broker.address, request)
+            .ask(&broker.address, call)
             .await
             .map_err(MoveError::at(&broker.address)),
-        None => broker.call(request).await,
+        None => broker.ask(call).await,
     }
-}
-
-/// Decodes a body, which is empty if the broker has found nothing.
-pub(super) fn decode<T: DeserializeOwned + Default>(
-    broker: &Broker,
-    reply: &Response,
-) -> Result<T, MoveError> {
-    if reply.body.is_empty() {
-        return Ok(T::default());
-    }
-    // The parser's message could quote a password.
-    reply
-        .json()
-        .map_err(|_| broker.malformed("not a list of accounts"))
 }

@@ -1,6 +1,6 @@
 //! Preferred leaders and maintenance. The `links` simulation covers handicapped nodes.
 
-use quorumlog_broker::handlers::placement::rules::{StopError, may_stop};
+use quorumlog_client::status::placement::{StopError, may_stop};
 use quorumlog_drills::workload::Producers;
 use quorumlog_protocol::codes::{request, response};
 

@@ -1,8 +1,8 @@
 //! A follower that is held far behind. Each of its responses is the leader's, or an error that
 //! sends the client elsewhere.
 
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
 use quorumlog_chaos::requests::Subject;
+use quorumlog_client::status::{GroupReport, State};
 use quorumlog_protocol::codes::request;
 use quorumlog_protocol::grpc::Code;
 use tokio::task::JoinSet;

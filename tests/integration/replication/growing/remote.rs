@@ -1,6 +1,6 @@
 //! A remote replica (`asyncLearner`) in DLedger mode and in controller mode.
 
-use quorumlog_broker::handlers::status::health::NodeReport;
+use quorumlog_client::status::NodeReport;
 use tokio::time::{Instant, timeout};
 
 use super::{BROKER as BROKER_KEYS, TOPIC, first_message, group_keys};

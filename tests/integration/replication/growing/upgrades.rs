@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use quorumlog_broker::handlers::status::health::{GroupReport, NodeReport, State};
+use quorumlog_client::status::{GroupReport, NodeReport, State};
 use quorumlog_drills::wire::{Identity, Signer};
 use quorumlog_protocol::codes::request::{CONTROLLER_ELECT_MASTER, FINALIZE_UPGRADE};
 use quorumlog_protocol::codes::response::{INVALID_PARAMETER, NO_PERMISSION, SYSTEM_BUSY};

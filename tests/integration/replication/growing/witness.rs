@@ -2,7 +2,7 @@
 
 mod faults;
 
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_client::status::{GroupReport, State};
 use quorumlog_drills::wire::{Identity, Signer};
 use quorumlog_raft::log::identity_of;
 

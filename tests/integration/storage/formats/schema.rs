@@ -13,8 +13,9 @@ use quorumlog_runtime::env::recorded;
 use crate::architecture::sources;
 
 /// Folders of `src` whose types no node stores or receives from another node.
-const UNFROZEN: [&str; 4] = [
+const UNFROZEN: [&str; 5] = [
     "cli/",
+    "client/src/rocketmq/",
     "migration/",
     "broker/src/import/",
     "broker/src/server/web/",

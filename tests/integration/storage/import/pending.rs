@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quorumlog_broker::import::{BrokerConf, Import};
+use quorumlog_broker::import::{Import, load_conf};
 use quorumlog_config::Config;
 use quorumlog_drills::simulator::wall_ms;
 use quorumlog_runtime::env::{Clock, Env};
@@ -94,7 +94,7 @@ fn import(site: &Site, conf: &Path) {
     let config = Config::load(conf, "", &|_: &Path| None).expect("a valid file");
     let import = Import {
         accepted: Vec::new(),
-        conf: BrokerConf::load(&site.path("old.conf")).expect("a valid file"),
+        conf: load_conf(&site.path("old.conf")).expect("a valid file"),
         dirs: Vec::new(),
         excluded: Vec::new(),
         is_dry_run: false,

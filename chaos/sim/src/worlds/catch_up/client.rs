@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_client::status::GroupReport;
 use quorumlog_drills::wire::{
     Frame, Message, Pull, Route, SendOutcome, Signer, Topic, WireError, classify,
 };

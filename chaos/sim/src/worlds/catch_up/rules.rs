@@ -1,6 +1,6 @@
 //! The invariants, as functions of the observations.
 
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_client::status::{GroupReport, State};
 use quorumlog_drills::wire::{Route, SendOutcome, WireError};
 
 use super::client::Observation;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_client::status::{GroupReport, State};
 use quorumlog_config::Config;
 use quorumlog_protocol::access::{Credentials, Secret};
 

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 
 use futures_util::future::try_join_all;
-use quorumlog_broker::handlers::status::health::NodeReport;
+use quorumlog_client::status::NodeReport;
 use quorumlog_drills::wire::{FRONT, Frame, Message, Route, WireError};
 use quorumlog_protocol::codes::{request, response};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_client::status::GroupReport;
 use quorumlog_drills::wire::{
     Connection, Frame, Message, Pull, Route, SendOptions, Topic, WireError,
 };

@@ -1,6 +1,6 @@
 //! The invariants of a round, as functions of the firewall rules and the observations.
 
-use quorumlog_broker::handlers::status::health::State;
+use quorumlog_client::status::State;
 
 use super::probe::Observation;
 use crate::check::verdict::{Verdict, require};

@@ -4,7 +4,7 @@ mod placement;
 
 use std::sync::Arc;
 
-use quorumlog_broker::handlers::status::health::State;
+use quorumlog_client::status::State;
 use quorumlog_config::Config;
 
 use super::plan::{Event, Plan, Round, links};

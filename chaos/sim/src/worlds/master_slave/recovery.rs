@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt;
-use quorumlog_broker::handlers::status::health::NodeReport;
 use quorumlog_broker::handlers::status::{remedy, report};
+use quorumlog_client::status::NodeReport;
 
 use super::plan::{Ending, Machine};
 use super::processes::ConfiguredRole;

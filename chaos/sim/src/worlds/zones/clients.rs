@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_broker::handlers::status::health::GroupReport;
+use quorumlog_client::status::GroupReport;
 use quorumlog_drills::wire::{Connection, Frame, Message, SendOutcome, Topic, classify};
 use quorumlog_protocol::codes::request;
 use tokio::task::spawn_local;

@@ -18,6 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorumlog_client::status::Outages;
 use quorumlog_runtime::env::{Clock, Files};
 use quorumlog_store::read_file;
 use serde::{Deserialize, Serialize};
@@ -48,25 +49,6 @@ impl Ledger {
 
     fn age_ms(self, now_ms: i64) -> u64 {
         now_ms.saturating_sub(self.writable_ms).max(0) as u64
-    }
-}
-
-/// The time during which the group accepted no sends.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outages {
-    /// The total duration of the group's outages that have ended, in ms. It survives restarts.
-    pub total_ms: u64,
-    /// The duration of the latest outage that has ended, in ms.
-    pub last_ms: u64,
-    /// The time since this node last confirmed that the group accepts sends, in ms, or 0 if that
-    /// was less than a second ago.
-    pub current_ms: u64,
-}
-
-impl Outages {
-    /// Returns the duration of all outages including the current one, in seconds.
-    pub fn seconds(self) -> f64 {
-        self.total_ms.saturating_add(self.current_ms) as f64 / 1000.0
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use quorumlog_api::{AckStatus, Cause, ClientResponse, Outcome, Refusal};
-use serde::{Deserialize, Serialize};
+use quorumlog_client::status::FailedSends;
 use tokio::time::Instant;
 
 const EXAMPLE_CHARS_MAX: usize = 300;
@@ -69,21 +69,6 @@ impl SendResult {
             SendResult::Unknown | SendResult::NoSlave | SendResult::SlaveTimeout
         )
     }
-}
-
-/// The number of sends that did not return `SEND_OK` for one reason, with the latest example.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct FailedSends {
-    /// The category of the failure, such as `disk_full` or `slave_not_available`.
-    pub reason: String,
-    /// Whether such a message may be stored. If `false`, it was refused and never appears.
-    pub may_be_stored: bool,
-    /// The number of failed sends since the process started.
-    pub count: u64,
-    /// The explanation of the latest failure.
-    pub why: Option<String>,
-    /// The time since the latest failure, in ms.
-    pub age_ms: Option<u64>,
 }
 
 /// The results of the sends that arrived on this node's client connections. A batch is one send.

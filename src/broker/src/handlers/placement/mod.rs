@@ -13,7 +13,6 @@
 //!   crashes afterwards. A successor that has led for a minute deletes the record.
 
 mod maintenance;
-pub mod rules;
 mod state;
 mod transfers;
 

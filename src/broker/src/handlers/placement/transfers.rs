@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorumlog_api::{REPLY_WITHIN, Refusal};
+use quorumlog_client::status::placement::{self, Candidate, Conflict, Obstacle};
+use quorumlog_client::status::{Member, NodeReport};
 use quorumlog_config::{PREFERRED_LEADER, node_id};
 use quorumlog_raft::group::TransferError;
 use quorumlog_raft::{NodeId, NodeName, WriteKind};
@@ -12,10 +14,8 @@ use quorumlog_store::{Command, PlacementChange};
 use tokio::time::{Instant, sleep};
 
 use super::Placing;
-use super::rules::{self, Candidate, Conflict, Obstacle};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::schedule::Schedule;
-use crate::handlers::status::health::{Member, NodeReport};
 use crate::handlers::status::report;
 
 pub(super) const SCHEDULE: Schedule<Placing, Observations> = Schedule {
@@ -48,9 +48,9 @@ async fn step(node: &Proposing<Placing>, seen: &mut Observations) -> Result<bool
     };
     let is_leaving = maintenance.contains(&node.id());
     group.avoid_successors(maintenance);
-    let better = rules::better_leaders(node.id(), is_leaving, &preferred, &voters);
+    let better = placement::better_leaders(node.id(), is_leaving, &preferred, &voters);
     let candidates = observe(node, &better, seen).await;
-    match rules::choose(&candidates, is_leaving) {
+    match placement::choose(&candidates, is_leaving) {
         Ok(successor) => {
             publish(node, &preferred, conflict);
             if let Some(successor) = successor {
@@ -87,13 +87,15 @@ fn preference(node: &Placing, voters: &[NodeId]) -> Result<Vec<NodeId>, Conflict
         .store
         .settings(|settings| settings.config.get(PREFERRED_LEADER).cloned());
     if let Some(list) = changed {
-        return rules::preference([list]);
+        return placement::preference([list]);
     }
     let nodes = node.cluster.names.data_nodes().into_iter();
     let settings = nodes
         .filter(|info| voters.contains(&info.node))
         .flat_map(|info| info.settings);
-    rules::preference(settings.filter_map(|(key, list)| (key == PREFERRED_LEADER).then_some(list)))
+    placement::preference(
+        settings.filter_map(|(key, list)| (key == PREFERRED_LEADER).then_some(list)),
+    )
 }
 
 /// Collects the state of the nodes in `better`. Sends no request if there are none.
@@ -111,7 +113,7 @@ async fn observe(node: &Placing, better: &[NodeId], seen: &mut Observations) -> 
     let mut able_for = |id: NodeId| {
         let is_it = |member: &&Member| node_id(&member.name) == Some(id);
         let member = group.members.iter().find(is_it).ok_or(Obstacle::NotVoter)?;
-        let report = rules::can_lead(member, leader, &group.members)?;
+        let report = placement::can_lead(member, leader, &group.members)?;
         if !keeps_up(report) {
             return Err(Obstacle::Behind);
         }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
 use quorumlog_api::{Cause, REPLY_WITHIN, Refusal};
+use quorumlog_client::status::DeletionEffect;
 use quorumlog_config::RetentionConfig;
 use quorumlog_raft::{Position, Refusal as LogRefusal, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -17,7 +18,7 @@ use quorumlog_store::{Command, Store, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::dead_letters::{self, LetterPlan};
-use super::effect::{DeletionEffect, is_purged};
+use super::effect::is_purged;
 use super::fence::Ticket;
 use super::hindrance::Hindrance;
 use super::limits::CommonLimits;

@@ -19,6 +19,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use quorumlog_client::status::DeletionEffect;
 use quorumlog_raft::{NodeId, Position};
 use quorumlog_runtime::env::{Files, Freed};
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -39,20 +40,6 @@ const PAUSE_FACTOR: u32 = 4;
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The file in the data directory that holds the [`Shortfall`] as JSON.
 const FILE: &str = "unfreed";
-
-/// The prospect of a forced deletion on one disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum DeletionEffect {
-    /// The space of the latest deletion has not returned yet.
-    Awaited,
-    /// Deletions have freed nothing, and the disk is above `diskSpaceCleanForciblyRatio`.
-    FreesNothing,
-    /// A deletion can help, or the disk needs none. Versions before 1.2.0 always assume that.
-    #[default]
-    #[serde(other)]
-    Frees,
-}
 
 /// The deletions since the last one that freed its space. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

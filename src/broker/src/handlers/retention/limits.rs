@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quorumlog_client::status::RetentionLimits;
 use quorumlog_config::RetentionConfig;
-use quorumlog_config::live::Values;
 use quorumlog_raft::{NodeId, NodeName};
 use quorumlog_runtime::sabotage::{self, Sabotage};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::handlers::context::Context;
@@ -29,67 +29,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after its start for which a node waits for the voters that it has never reached. After
 /// a power failure, the machines do not start at the same moment.
 const STARTUP_WAIT: Duration = Duration::from_secs(10);
-
-/// The keys in a node's file that decide which messages may be deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RetentionLimits {
-    /// `fileReservedTime`, in hours.
-    pub hours: u32,
-    /// `fileReservedBytes`, if the size is limited.
-    pub bytes: Option<u64>,
-    /// `cleanFileForciblyEnable`.
-    pub force_enabled: bool,
-    /// `deadLetterReservedCount`. Versions before 1.2.0 keep none.
-    #[serde(default)]
-    pub dead_letters: u64,
-}
-
-impl RetentionLimits {
-    const KEEP_ALL: RetentionLimits = RetentionLimits {
-        hours: u32::MAX,
-        bytes: None,
-        force_enabled: false,
-        dead_letters: u64::MAX,
-    };
-
-    pub(crate) fn of(keys: &RetentionConfig) -> RetentionLimits {
-        RetentionLimits {
-            hours: keys.hours,
-            bytes: keys.bytes,
-            force_enabled: keys.force_enabled,
-            dead_letters: keys.dead_letters,
-        }
-    }
-
-    /// Parses [`RetentionConfig::announced`]. Version 1.0.0 announces no limits.
-    fn from_announced(settings: &[(String, String)]) -> Option<RetentionLimits> {
-        let value = |name: &str| Some(&settings.iter().find(|(key, _)| key == name)?.1);
-        Some(RetentionLimits {
-            hours: value("fileReservedTime")?.parse().ok()?,
-            bytes: value("fileReservedBytes")?.parse().ok(),
-            force_enabled: value("cleanFileForciblyEnable")?.parse().ok()?,
-            dead_letters: value("deadLetterReservedCount")
-                .map_or(Ok(0), |count| count.parse())
-                .ok()?,
-        })
-    }
-
-    /// Changes `keys` to keep all that these limits keep. A key in `overrides` was set at run time
-    /// for the whole group, so the value in the voter's file has no effect.
-    fn restrain(self, keys: &mut RetentionConfig, overrides: &Values) {
-        if !overrides.contains_key("fileReservedTime") {
-            keys.hours = keys.hours.max(self.hours);
-        }
-        if !overrides.contains_key("cleanFileForciblyEnable") {
-            keys.force_enabled &= self.force_enabled;
-        }
-        keys.dead_letters = keys.dead_letters.max(self.dead_letters);
-        keys.bytes = keys
-            .bytes
-            .zip(self.bytes)
-            .map(|(own, other)| own.max(other));
-    }
-}
 
 /// The part of a status report that retention reads. Version 1.0.0 sends no limits.
 #[derive(Deserialize)]

@@ -9,13 +9,11 @@ pub(super) mod limits;
 pub(super) mod offsets;
 pub(super) mod protection;
 mod recount;
-mod report;
 mod skipped;
 mod state;
 
 use quorumlog_runtime::tasks::Tasks;
 
-pub use self::report::ProtectionReport;
 pub(crate) use self::state::Retention;
 use super::context::{Proposing, key_search};
 

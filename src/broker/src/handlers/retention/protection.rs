@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorumlog_api::{Cause, Refusal};
+use quorumlog_client::status::ProtectionReport;
 use quorumlog_config::RetentionConfig;
 use quorumlog_protocol::attributes::KEEP_UNREAD;
 use quorumlog_raft::{Position, WriteKind};
@@ -15,7 +16,7 @@ use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::fence::deletion_in_progress;
-use super::{ProtectionReport, Retention, offsets};
+use super::{Retention, offsets};
 use crate::cluster::PEER_QUERY_TIMEOUT;
 use crate::cluster::write::Write;
 use crate::handlers::context::Proposing;

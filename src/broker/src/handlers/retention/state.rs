@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::RwLock;
+use quorumlog_client::status::{DeletionEffect, ProtectionReport};
 use tokio::sync::Notify;
 
-use super::effect::{DeletionEffect, EffectWatch};
+use super::effect::EffectWatch;
 use super::fence::Fence;
 use super::hindrance::Hindrance;
 use super::limits::VoterLimits;
-use super::report::ProtectionReport;
 use super::skipped::Skipped;
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};

@@ -11,13 +11,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorumlog_api::{Names, reasons};
-use quorumlog_client::{ClientError, Connector, Request};
+use quorumlog_client::Connector;
+use quorumlog_client::status::{AddressReport, Expected, GroupReport, Probe, probe};
 use quorumlog_config::{AddressCheck, Config};
-use quorumlog_protocol::codes::request::GET_BROKER_RUNTIME_INFO;
-use quorumlog_protocol::codes::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED};
 use tokio::time::{Instant, sleep};
 
-use super::health::{AddressReport, FIELD, GroupReport, NodeReport, Probe};
 use crate::handlers::context::Context;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,56 +26,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const HOLDS_AFTER_MS: u64 = 6_000;
 /// The time without a probe after which keepalived counts as stopped. It probes every second.
 const KEEPALIVED_SILENCE_MAX: Duration = Duration::from_secs(10);
-
-/// The identity of one generation of a broker group.
-#[derive(Clone, Copy, Debug)]
-pub struct Expected<'a> {
-    /// The `brokerName`.
-    pub broker_name: &'a str,
-    /// The name of the Raft group.
-    pub group: &'a str,
-    /// The id of the log, if it is known.
-    pub log_id: Option<u64>,
-}
-
-impl Expected<'_> {
-    fn classify(self, responder: NodeReport) -> Probe {
-        // Machines that start with empty disks form a group with the same names.
-        let logs = self.log_id.zip(responder.log_id);
-        let is_member = responder.group == self.group
-            && logs.is_none_or(|(ours, theirs)| ours == theirs)
-            && responder
-                .broker_name
-                .is_none_or(|name| name == self.broker_name);
-        if is_member && responder.witness.is_none() && !responder.is_remote {
-            Probe::ServedBy(responder.name)
-        } else if responder.name.is_empty() {
-            // RocketMQ returns its runtime info, which has none of the fields.
-            Probe::Misdirected("RocketMQ".into())
-        } else {
-            Probe::Misdirected(responder.address)
-        }
-    }
-}
-
-/// Sends one request to `address` over a new connection.
-pub async fn probe(connector: &Connector, address: &str, expected: Expected<'_>) -> Probe {
-    let request = Request::new(GET_BROKER_RUNTIME_INFO).with(FIELD, "node");
-    let response = connector.call(address, &request).await;
-    match response.and_then(|response| response.json()) {
-        Ok(responder) => expected.classify(responder),
-        // Every broker supports the request, so this is another server, such as a name server.
-        Err(ClientError::Code {
-            code: REQUEST_CODE_NOT_SUPPORTED,
-            ..
-        }) => Probe::Misdirected(address.into()),
-        // No member denies a node, because authentication needs the cluster secret.
-        Err(error @ ClientError::Code { code, .. }) if code != NO_PERMISSION => {
-            Probe::Refused(error.to_string())
-        }
-        Err(error) => Probe::Failed(error.to_string()),
-    }
-}
 
 /// The observations of one node.
 #[derive(Default)]
@@ -243,8 +191,9 @@ pub(super) fn amend(group: &mut GroupReport) {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_client::status::{Health, State};
+
     use super::*;
-    use crate::handlers::status::health::{Health, State};
 
     /// Parses the view of one node: the responder or the kind of failure, and then flags.
     fn seen(words: &str) -> AddressReport {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use quorumlog_api::{Names, Reason, reasons};
-use quorumlog_runtime::sabotage::{self, Sabotage};
-
-use super::health::{
+use quorumlog_client::status::{
     Health, Impairment, Member, NodeReport, State, active_leader, leader, reports,
 };
+use quorumlog_runtime::sabotage::{self, Sabotage};
+
 use super::slow_nodes;
 use crate::cluster::clock::SKEW_WARNING_MS;
 

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorumlog_api::{Reason, reasons};
+use quorumlog_client::status::{Backlog, NodeReport, Replica};
 use quorumlog_raft::NodeId;
 use tokio::time::sleep;
 
-use super::health::{Backlog, NodeReport, Replica};
 use crate::cluster::{Cluster, PEER_QUERY_TIMEOUT};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

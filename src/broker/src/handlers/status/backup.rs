@@ -9,20 +9,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::{Names, Reason, reasons};
+use quorumlog_api::{Reason, reasons};
+use quorumlog_client::status::{
+    BackupResult, BackupStatus, GroupReport, Member, NodeReport, reports,
+};
 use quorumlog_runtime::env::{Files, WriterMode};
 use quorumlog_runtime::tasks::Tasks;
 use quorumlog_store::read_file;
 use tokio::time::sleep;
 
 use super::Reporting;
-use super::health::{BackupResult, BackupStatus, GroupReport, Member, NodeReport, reports};
 
 const FILE: &str = "backup-status";
 /// The file in which `quorumlog apply` names the machine with the schedule, on the other data nodes.
 const HOST_FILE: &str = "backup-host";
-/// The number of backups that a warning names.
-const NAMED_MAX: usize = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn start(node: &Arc<Reporting>, tasks: &Tasks) {
@@ -61,30 +61,6 @@ fn read(files: &dyn Files, path: &Path) -> Option<BackupStatus> {
         step: FILE.into(),
         ..BackupStatus::default()
     }))
-}
-
-/// Returns the findings about a node's scheduled backup that need attention.
-pub fn warnings(node: &NodeReport) -> Vec<Reason> {
-    let Some(status) = &node.backup else {
-        return Vec::new();
-    };
-    let failure = match status.result {
-        BackupResult::Failed => Some(reasons::backup_failed(&status.step)),
-        BackupResult::LinksRemoved => Some(reasons::backup_links_removed()),
-        BackupResult::Running | BackupResult::Good => None,
-    };
-    let hours = status.alert_after_hours;
-    // A time far in the future proves no recent backup either.
-    let is_recent = |seconds: i64| seconds.abs_diff(node.now_ms / 1000) < u64::from(hours) * 3600;
-    let gap = match status.good_seconds {
-        None => Some(reasons::backup_missing()),
-        Some(seconds) if is_recent(seconds) => None,
-        Some(_) => Some(reasons::backup_old(hours)),
-    };
-    let others = &status.other_backups;
-    let named: Names = others.iter().take(NAMED_MAX).collect();
-    let foreign = (!others.is_empty()).then(|| reasons::backup_other_history(others.len(), named));
-    failure.into_iter().chain(gap).chain(foreign).collect()
 }
 
 fn notes(node: &NodeReport) -> Vec<Reason> {
@@ -128,6 +104,7 @@ fn absence(members: &[Member]) -> Option<Reason> {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_client::status::backup_warnings;
     use quorumlog_runtime::env::Env;
 
     use super::*;
@@ -173,7 +150,7 @@ mod tests {
                 serde_json::json!({"good_seconds": good, "result": result, "alert_after_hours": 2});
             let node = report(Some(&file.to_string()));
             assert_eq!(
-                [codes(warnings(&node)), codes(notes(&node))],
+                [codes(backup_warnings(&node)), codes(notes(&node))],
                 [warned, noted],
                 "{file}"
             );
@@ -185,7 +162,7 @@ mod tests {
         let file = serde_json::json!({
             "good_seconds": NOW, "result": "good", "alert_after_hours": 2, "other_backups": ["a", "b"]
         });
-        let [warning] = &warnings(&report(Some(&file.to_string())))[..] else {
+        let [warning] = &backup_warnings(&report(Some(&file.to_string())))[..] else {
             panic!("one warning");
         };
         assert!(warning.text.contains("2 backup(s)") && warning.text.contains("a and b"));
@@ -215,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_damaged_file_is_a_failure_and_a_missing_file_is_none() {
-        assert_eq!(codes(warnings(&report(Some("{")))), "failed missing");
+        assert_eq!(codes(backup_warnings(&report(Some("{")))), "failed missing");
         assert_eq!(report(None).backup, None);
     }
 }

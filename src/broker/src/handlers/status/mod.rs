@@ -1,21 +1,18 @@
 //! Health reports and runtime information.
 
-pub mod address;
+pub(crate) mod address;
 mod assessment;
 mod backlog;
-pub mod backup;
+mod backup;
 pub(crate) mod divergence;
 mod generations;
-pub mod health;
 pub mod remedy;
 mod replica_lag;
 pub mod report;
 mod runtime_info;
 mod runtime_keys;
-pub mod settings;
 mod slow_nodes;
 mod state;
-pub mod upgrade;
 pub(crate) mod warnings;
 pub(crate) mod witness;
 

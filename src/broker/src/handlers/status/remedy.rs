@@ -5,8 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorumlog_api::{Reason, reasons};
-
-use super::health::{Health, Member, NodeReport, Promotion, active_leader};
+use quorumlog_client::status::{Health, Member, NodeReport, Promotion, active_leader};
 
 /// A call of `quorumlog promote` that restores writes.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,10 @@ use futures_util::future::join_all;
 use quorumlog_api::{
     ClientRequest, ClientResponse, NodeReportRequest, Reason, Refusal, RequestKind, reasons,
 };
+use quorumlog_client::status::{
+    self, FIELD, GroupReport, Member, NodeReport, Promotion, Replica, RetentionLimits,
+    backup_warnings, settings,
+};
 use quorumlog_config::{Config, standby_broker_id};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::Reply;
@@ -18,11 +22,7 @@ use quorumlog_runtime::env::random::process_id;
 use tokio::sync::Semaphore;
 
 use super::assessment::assess;
-pub use super::health::FIELD;
-use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica, RetentionLimits};
-use super::{
-    Reporting, address, backlog, backup, divergence, remedy, replica_lag, settings, warnings,
-};
+use super::{Reporting, address, backlog, backup, divergence, remedy, replica_lag, warnings};
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::names::NodeNames;
 use crate::handlers::context::Context;
@@ -167,7 +167,7 @@ fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeR
     warnings.extend(warnings::of_conflicts(
         node.clients.registry().conflicts(None),
     ));
-    warnings.extend(backup::warnings(report));
+    warnings.extend(backup_warnings(report));
     warnings.extend(report.has_given_way.then(reasons::gave_way));
     report.warnings = warnings.into_iter().map(|why| report.record(why)).collect();
     let conflicts = conflicts(node, standing).into_iter();
@@ -435,7 +435,7 @@ pub(super) fn of_members(
         }
     };
     let members: Vec<Member> = ids.into_iter().map(member).collect();
-    let leader = health::leader(&members);
+    let leader = status::leader(&members);
     let mut report = GroupReport {
         health: warnings::amend(remedy::amend(assess(&members), &members), reports),
         cluster: config.cluster.clone(),

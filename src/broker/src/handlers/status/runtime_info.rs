@@ -7,6 +7,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use quorumlog_api::{Refusal, RequestKind};
+use quorumlog_client::status;
 use quorumlog_config::Config;
 use quorumlog_protocol::body::runtime_info;
 use quorumlog_protocol::codes::{request as code, response};
@@ -24,7 +25,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
     RequestKind::Admin(code::GET_BROKER_RUNTIME_INFO),
     Placement::ThisNode,
     Audience::Observer(needs::get_cluster),
-    &|node, request| match request.frame().header.ext.text(report::FIELD) {
+    &|node, request| match request.frame().header.ext.text(status::FIELD) {
         Some(of) => admin_read(report::answer(node, of)),
         None => admin_read(runtime_info_of(node, request)),
     },

@@ -4,9 +4,8 @@
 //! then blame the leader alone.
 
 use quorumlog_api::{Names, reasons};
+use quorumlog_client::status::{Health, Member, NodeReport, Replica, leader, reports};
 use quorumlog_raft::group::{SUPPORTED_RATE, WAIT_MAX};
-
-use super::health::{Health, Member, NodeReport, Replica, leader, reports};
 
 /// Returns the replicas of the main site whose speed `leader` knows.
 fn measured(leader: &NodeReport) -> impl Iterator<Item = &Replica> + Clone {

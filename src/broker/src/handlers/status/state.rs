@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::UNIX_EPOCH;
 
 use parking_lot::{Mutex, RwLock};
+use quorumlog_client::status::BackupStatus;
 use quorumlog_client::tls::Acceptor;
 
 use super::address::AddressWatch;
 use super::backlog::WitnessSpaces;
-use super::health::BackupStatus;
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::retention::Retention;

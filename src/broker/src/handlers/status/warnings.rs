@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use quorumlog_api::{Reason, reasons};
+use quorumlog_client::status::{DeletionEffect, Health, NodeReport};
 use quorumlog_limits::{Gauge, Resource};
 
 use super::generations;
-use super::health::{DeletionEffect, Health, NodeReport};
 use crate::handlers::context::Context;
 
 /// The [fill](quorumlog_limits::Limits::fill) above which a limit is reported.

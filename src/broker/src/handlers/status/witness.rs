@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorumlog_api::{ClientRequest, NodeReportRequest, Refusal};
+use quorumlog_client::status::{GroupReport, NodeReport, Tail};
 use quorumlog_config::Config;
 use quorumlog_limits::Limits;
 use quorumlog_protocol::body::runtime_info;
@@ -19,7 +20,6 @@ use quorumlog_runtime::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::health::{GroupReport, NodeReport, Tail};
 use super::report;
 use super::runtime_info::process_table;
 use crate::cluster::consistency::verdict::has_caught_up;
@@ -140,7 +140,7 @@ impl Witness {
         addresses
     }
 
-    /// Responds to `GET_BROKER_RUNTIME_INFO`. `of` is the value of [`report::FIELD`].
+    /// Responds to `GET_BROKER_RUNTIME_INFO`. `of` is the value of the field `report`.
     pub async fn runtime_info(&self, of: Option<&str>) -> Result<Reply, Refusal> {
         if let Some(of) = of {
             return report::select(of, self.report(), self.group_report()).await;

@@ -14,6 +14,8 @@ pub(super) mod pops;
 pub(super) mod scheduled;
 mod transactions;
 
+use quorumlog_client::rocketmq::is_checkpoint;
+use quorumlog_client::rocketmq::tables::{REVIVE_GROUP, TRANSACTION_GROUP, is_revive_topic};
 use quorumlog_protocol::message::Record;
 use quorumlog_protocol::names::{
     SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC, TRANSACTION_OP_TOPIC, is_pending_topic,
@@ -24,7 +26,6 @@ use self::scheduled::Scheduled;
 use self::transactions::Transactions;
 use super::source::Source;
 use super::source::consume_queue::Place;
-use super::tables::{REVIVE_GROUP, TRANSACTION_GROUP, is_revive_topic};
 use crate::import::error::InvalidRecord;
 
 /// Returns whether [`PendingMessages::observe`] needs the places of the records of an internal
@@ -82,7 +83,7 @@ impl PendingMessages {
         };
         match is_revive_topic(record.real_topic()) {
             // This bounds the memory. A missing acknowledgement only causes a duplicate.
-            true if is_past && !pops::is_checkpoint(record) => Ok(()),
+            true if is_past && !is_checkpoint(record) => Ok(()),
             true => self.pops.observe(record),
             false => {
                 self.scheduled.observe_pending(record, place);

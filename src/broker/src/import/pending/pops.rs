@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_client::rocketmq::is_checkpoint;
 use quorumlog_protocol::message::Record;
 use serde::Deserialize;
 
@@ -141,11 +142,6 @@ impl Pops {
         }
         all
     }
-}
-
-/// Returns whether a POP record is a checkpoint. Otherwise it is an acknowledgement.
-pub fn is_checkpoint(record: &Record<'_>) -> bool {
-    record.properties().hot().tags == Some("ck")
 }
 
 #[cfg(test)]

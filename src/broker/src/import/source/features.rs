@@ -3,15 +3,14 @@
 use std::path::Path;
 
 use quorumlog_client::decode_json;
+use quorumlog_client::rocketmq::{BY_KEY, BrokerConf, LMQ};
 use serde_json::Value;
 
-use super::conf::BrokerConf;
 use super::files::{list, read_small};
 use crate::import::error::{Findings, ImportError};
 
 const METADATA: &str = "metadata in RocksDB";
 const QUEUES: &str = "consume queues in RocksDB";
-const LMQ: &str = "light message queues (LMQ)";
 
 /// The features that a file or directory shows by its existence.
 const BY_PATH: [(&str, &str); 8] = [
@@ -23,14 +22,6 @@ const BY_PATH: [(&str, &str); 8] = [
     ("consumequeue/CURRENT", QUEUES),
     ("consumequeue_rocksdb/CURRENT", QUEUES),
     ("config/tieredStoreMetadata.json", "tiered storage"),
-];
-
-/// The keys that move pending messages or consumer offsets to places that cannot be read.
-pub const BY_KEY: [(&str, &str); 4] = [
-    ("timerRocksDBEnable", "timers in RocksDB"),
-    ("transRocksDBEnable", "transactions in RocksDB"),
-    ("popConsumerKVServiceEnable", "POP state in RocksDB"),
-    ("enableLmq", LMQ),
 ];
 
 /// Adds an obstacle for each unsupported feature of the store in `root`, and a warning for each

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use bytes::Buf;
 use quorumlog_client::decode_json;
+use quorumlog_client::rocketmq::BrokerConf;
+use quorumlog_client::rocketmq::tables::{OffsetTable, Tables, TopicTable};
 use quorumlog_protocol::names::SELF_TEST_TOPIC;
 use serde::de::DeserializeOwned;
 
-use super::conf::BrokerConf;
 use super::files::read_small;
 use crate::import::error::{Findings, ImportError};
-use crate::import::tables::{OffsetTable, Tables, TopicTable};
 
 /// The progress of RocketMQ's timer wheel (`TimerCheckpoint`).
 #[derive(Clone, Copy, Debug, Default)]

@@ -11,11 +11,12 @@ mod replica;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use self::conf::BrokerConf;
+use quorumlog_client::rocketmq::BrokerConf;
+use quorumlog_client::rocketmq::tables::Tables;
+
 use self::metadata::TimerCheckpoint;
 use self::replica::Replica;
 use super::error::{Findings, ImportError};
-use super::tables::Tables;
 
 /// The chosen replica of a broker group, and the metadata of its last leader.
 pub(super) struct Source {

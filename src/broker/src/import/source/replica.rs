@@ -11,11 +11,12 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use quorumlog_client::rocketmq::BrokerConf;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
 use super::commit_log::CommitLog;
-use super::conf::BrokerConf;
+use super::conf::load_if_present;
 use super::files::{self, list, read_small};
 use super::metadata;
 use crate::import::error::{Findings, ImportError, LOG_END, LOG_START};
@@ -153,7 +154,7 @@ impl DLedger {
         };
         let read = |name| {
             let path = root.join(format!("dledger-{id}/{name}"));
-            BrokerConf::load_if_present(&path).map(Option::unwrap_or_default)
+            load_if_present(&path).map(Option::unwrap_or_default)
         };
         Ok(Some(DLedger {
             id: id.to_string(),

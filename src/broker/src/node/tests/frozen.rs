@@ -3,6 +3,7 @@
 //! The writer and the reader of a name share its constant, so a new value would pass every other
 //! test with a single version.
 
+use quorumlog_client::status;
 use quorumlog_config::live::OVERRIDDEN;
 use quorumlog_config::security_dir;
 use quorumlog_protocol::access::password::ALLOW_WEAK;
@@ -12,7 +13,6 @@ use quorumlog_protocol::codes::request;
 use quorumlog_protocol::message::JsonRecord;
 
 use crate::cluster::availability;
-use crate::handlers::status::health;
 use crate::handlers::{IDENTIFY, exchange};
 
 #[test]
@@ -34,7 +34,7 @@ fn extension_fields() {
     assert_eq!(exchange::MASTER_NODE, "masterNode");
     assert_eq!(exchange::SLAVE_NODE, "slaveNode");
     assert_eq!(IDENTIFY, "identify");
-    assert_eq!(health::FIELD, "report");
+    assert_eq!(status::FIELD, "report");
     assert_eq!(OVERRIDDEN, "overridden");
     assert_eq!(DeletedUnread::FIELD, "deletedUnread");
     assert_eq!(ALLOW_WEAK, "allowWeakPassword");

@@ -16,8 +16,9 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorumlog_api::{Reason, reasons};
-use quorumlog_client::{ClientError, Connector, Request};
-use quorumlog_protocol::codes::{request as code, response};
+use quorumlog_client::status::{self, GroupReport, Member, State};
+use quorumlog_client::{ClientError, Connector};
+use quorumlog_protocol::codes::response;
 use quorumlog_protocol::names::FRONT;
 use quorumlog_runtime::tasks::detach;
 use serde::Serialize;
@@ -26,8 +27,6 @@ use tokio::task::JoinError;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::handlers::Node;
-use crate::handlers::status::health::{GroupReport, Member, State};
-use crate::handlers::status::report;
 
 /// The time limit for one server, including the connect. A group report can take 500 ms.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -165,10 +164,9 @@ fn merge(tables: impl Iterator<Item = Addresses>) -> Addresses {
 }
 
 async fn report_at(connector: &Connector, address: &str) -> Result<GroupReport, ClientError> {
-    let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "group");
-    let response = timeout(ANSWER_WITHIN, connector.call(address, &request)).await;
-    let late = |_| ClientError::Timeout(ANSWER_WITHIN);
-    response.map_err(late)??.json()
+    let call = status::group_report();
+    let response = timeout(ANSWER_WITHIN, connector.ask(address, &call)).await;
+    response.unwrap_or(Err(ClientError::Timeout(ANSWER_WITHIN)))
 }
 
 /// Asks the nodes of a group, starting with the leader. A partitioned node reports `unavailable`

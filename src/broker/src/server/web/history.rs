@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_client::status::{GroupReport, Health, NodeReport, Replica, State};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::handlers::Node;
-use crate::handlers::status::health::{GroupReport, Health, NodeReport, Replica, State};
 use crate::handlers::status::report;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);

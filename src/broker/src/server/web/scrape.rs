@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
+use quorumlog_client::status::settings::Comparison;
+use quorumlog_client::status::{BackupResult, DeletionEffect, GroupReport, NodeReport, Probe};
 use quorumlog_client::tls::Acceptor;
 use quorumlog_config::{Config, WebConfig};
 use quorumlog_limits::Resource;
@@ -22,10 +24,6 @@ use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::handlers::Node;
 use crate::handlers::context::attributes::is_priority;
 use crate::handlers::context::topic_settings::is_ordered;
-use crate::handlers::status::health::{
-    BackupResult, DeletionEffect, GroupReport, NodeReport, Probe,
-};
-use crate::handlers::status::settings::Comparison;
 use crate::handlers::status::warnings;
 use crate::server::audit;
 

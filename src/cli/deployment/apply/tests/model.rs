@@ -3,11 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use quorumlog_broker::handlers::placement::rules::may_stop;
-use quorumlog_broker::handlers::status::health::{
-    GroupReport, Member, NodeReport, ProtectionReport, State,
-};
 use quorumlog_client::ClientError;
+use quorumlog_client::status::placement::may_stop;
+use quorumlog_client::status::{GroupReport, Member, NodeReport, ProtectionReport, State};
 use quorumlog_client::tls::Validity;
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{self, Poll};
 
 use futures_util::future::BoxFuture;
+use quorumlog_broker::import::supported_topics;
 use quorumlog_client::Connector;
 use quorumlog_client::tls::SecureNet;
 use quorumlog_config::{Config, Inspection};
@@ -164,8 +165,12 @@ impl Site {
     /// protects the consumers.
     pub fn context(&self) -> Context {
         let connector = as_user("root", Arc::new(self.net.clone()));
-        let mut context =
-            Context::new(connector, &self.naming.peer().to_string(), Box::new(|_| {}));
+        let mut context = Context::new(
+            connector,
+            &self.naming.peer().to_string(),
+            supported_topics,
+            Box::new(|_| {}),
+        );
         context.timing = Timing {
             route_wait: Duration::ZERO,
             consumer_wait: Duration::from_secs(4),

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quorumlog_broker::handlers::status::health::{GroupReport, State};
+use quorumlog_client::status::{GroupReport, State};
 
 use super::super::clients::{Answer, Sent};
 use super::super::plan::{Load, Slow};

@@ -1,9 +1,9 @@
 use std::collections::BTreeSet;
 
+use quorumlog_client::status::{GroupReport, Replica, Tail};
 use quorumlog_raft::Role;
 
 use super::*;
-use crate::handlers::status::health::{GroupReport, Replica, Tail};
 
 /// Builds a group with one letter per node: `L` leader, `R` leader that rejects sends, `O` old
 /// leader, `M` master without enough slaves, `f` follower, `b` behind, `d` full disk, `s`

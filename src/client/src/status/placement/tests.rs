@@ -3,7 +3,7 @@
 use quorumlog_raft::Role;
 
 use super::*;
-use crate::handlers::status::health::Replica;
+use crate::status::reports::Replica;
 
 /// Builds a group with one word per node. The letters mean: `L` leader, `f` follower, `s` no voter,
 /// `-` unreachable, `m` in maintenance, `d` full disk, `b` behind, `p` replaying, `r` resyncing,
@@ -151,7 +151,7 @@ fn a_successor_serves_as_well_as_the_leader() {
         ("f L 0", Some(MissingLink)),
     ] {
         let members = group(text);
-        let leader = health::leader(&members).unwrap();
+        let leader = reports::leader(&members).unwrap();
         assert_eq!(
             can_lead(&members[0], leader, &members).err(),
             expected,

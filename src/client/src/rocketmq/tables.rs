@@ -74,7 +74,7 @@ pub struct TopicTable {
 
 impl TopicTable {
     /// Returns whether the table proves the deletion of a topic that existed at `time_ms`.
-    pub(super) fn was_deleted_after(&self, topic: &str, time_ms: i64) -> bool {
+    pub fn was_deleted_after(&self, topic: &str, time_ms: i64) -> bool {
         !self.topic_config_table.contains_key(topic)
             && self.data_version["timestamp"].as_i64() >= Some(time_ms)
     }

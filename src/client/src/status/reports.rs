@@ -10,11 +10,7 @@ use quorumlog_raft::{Role, is_remote};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::stats::downtime::Outages;
-use crate::cluster::stats::results::FailedSends;
-pub use crate::handlers::retention::ProtectionReport;
-pub use crate::handlers::retention::effect::DeletionEffect;
-pub use crate::handlers::retention::limits::RetentionLimits;
+use super::retention::{DeletionEffect, ProtectionReport, RetentionLimits};
 
 /// The extension field that requests a report. Its value is `node` or `group`.
 pub const FIELD: &str = "report";
@@ -308,6 +304,40 @@ impl fmt::Display for Probe {
     }
 }
 
+/// The time during which the group accepted no sends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outages {
+    /// The total duration of the group's outages that have ended, in ms. It survives restarts.
+    pub total_ms: u64,
+    /// The duration of the latest outage that has ended, in ms.
+    pub last_ms: u64,
+    /// The time since this node last confirmed that the group accepts sends, in ms, or 0 if that
+    /// was less than a second ago.
+    pub current_ms: u64,
+}
+
+impl Outages {
+    /// Returns the duration of all outages including the current one, in seconds.
+    pub fn seconds(self) -> f64 {
+        self.total_ms.saturating_add(self.current_ms) as f64 / 1000.0
+    }
+}
+
+/// The number of sends that did not return `SEND_OK` for one reason, with the latest example.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FailedSends {
+    /// The category of the failure, such as `disk_full` or `slave_not_available`.
+    pub reason: String,
+    /// Whether such a message may be stored. If `false`, it was refused and never appears.
+    pub may_be_stored: bool,
+    /// The number of failed sends since the process started.
+    pub count: u64,
+    /// The explanation of the latest failure.
+    pub why: Option<String>,
+    /// The time since the latest failure, in ms.
+    pub age_ms: Option<u64>,
+}
+
 impl NodeReport {
     /// Returns whether the node considers itself the leader.
     pub fn leads(&self) -> bool {
@@ -321,7 +351,7 @@ impl NodeReport {
     }
 
     /// Records the code of `reason`, and returns its text for another field of the report.
-    pub(super) fn record(&mut self, reason: Reason) -> String {
+    pub fn record(&mut self, reason: Reason) -> String {
         let text = reason.text.clone();
         self.reasons.push(reason);
         text
@@ -333,7 +363,8 @@ impl NodeReport {
         recorded.cloned().unwrap_or_else(|| reasons::other(text))
     }
 
-    pub(super) fn passes_tail(&self) -> bool {
+    /// Returns whether this node is a witness that passes its tail to a data node.
+    pub fn passes_tail(&self) -> bool {
         self.witness.is_some_and(|tail| tail.is_passing)
     }
 
@@ -450,7 +481,7 @@ impl Replica {
     }
 
     /// Describes the lag of a remote replica, which the loss of the main site would lose.
-    pub(super) fn remote_lag(&self) -> Reason {
+    pub fn remote_lag(&self) -> Reason {
         let node = &self.name;
         match (self.lag_bytes, self.lag_seconds) {
             (Some(bytes), Some(seconds)) => {
@@ -500,7 +531,11 @@ impl Member {
 
     /// Returns the member's report if the group can rely on the member. The health, the placement
     /// of leaders and maintenance all use this definition.
-    pub(crate) fn reliable(&self, leader: Option<&NodeReport>) -> Result<&NodeReport, Impairment> {
+    ///
+    /// # Errors
+    ///
+    /// Returns the first reason why the group cannot rely on the member.
+    pub fn reliable(&self, leader: Option<&NodeReport>) -> Result<&NodeReport, Impairment> {
         let report = self.report.as_ref().ok_or(Impairment::Unreachable)?;
         let is_behind = leader
             .filter(|leader| leader.name != self.name)
@@ -532,12 +567,16 @@ impl Member {
 
 /// The reason why the group cannot rely on a member if another member stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Impairment {
+pub enum Impairment {
+    /// The node has not responded.
     Unreachable,
+    /// Its file system has no free inodes.
     NoInodes,
     /// The file system reports a size of 0, and therefore counts as full.
     NoDiskSize,
+    /// Its disk is full.
     DiskFull,
+    /// Its log has damaged segments.
     Damaged,
     /// The member has not stored, or has not applied, the leader's entries.
     Behind,
@@ -620,7 +659,8 @@ impl Health {
         self.mention(reason);
     }
 
-    pub(super) fn end_healthy(&mut self) {
+    /// Changes the state from healthy to degraded.
+    pub fn end_healthy(&mut self) {
         if self.state == State::Healthy {
             self.state = State::Degraded;
         }
@@ -714,19 +754,20 @@ impl GroupReport {
     }
 }
 
-pub(super) fn reports(members: &[Member]) -> impl Iterator<Item = &NodeReport> {
+/// Returns the reports of the members that have responded.
+pub fn reports(members: &[Member]) -> impl Iterator<Item = &NodeReport> {
     members.iter().filter_map(|member| member.report.as_ref())
 }
 
 /// Returns the leader with the highest term. A partitioned former leader may still report itself as
 /// the leader.
-pub(crate) fn leader(members: &[Member]) -> Option<&NodeReport> {
+pub fn leader(members: &[Member]) -> Option<&NodeReport> {
     reports(members)
         .filter(|report| report.leads())
         .max_by_key(|report| report.term)
 }
 
 /// Returns the label of a leader that works according to any report.
-pub(super) fn active_leader(members: &[Member]) -> Option<&str> {
+pub fn active_leader(members: &[Member]) -> Option<&str> {
     reports(members).find_map(|report| report.active_leader.as_deref())
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::health::{Member, NodeReport};
+use super::reports::{Member, NodeReport};
 
 /// The format level of a group, and the operator's next step.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorumlog_config::node_id;
 use quorumlog_raft::{NodeId, NodeName};
 
-use crate::handlers::status::health::{self, Impairment, Member, NodeReport};
+use super::reports;
+use super::reports::{Impairment, Member, NodeReport};
 
 /// The time for which a preferred leader must have been able to lead.
 const STABLE_FOR: Duration = Duration::from_secs(10);
@@ -60,15 +61,19 @@ pub enum Obstacle {
 /// Two voters have different lists of preferred leaders.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("preferredLeaderId is {0} on one voter and {1} on another. Set the same value on all")]
-pub(super) struct Conflict(String, String);
+pub struct Conflict(String, String);
 
 /// The obstacle of each node that should lead rather than the leader.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("; "))]
-pub(super) struct Blocked(Vec<String>);
+pub struct Blocked(Vec<String>);
 
 /// Returns the preferred leaders on which `lists` agree. The list `-` states no preference.
-pub(super) fn preference(lists: impl IntoIterator<Item = String>) -> Result<Vec<NodeId>, Conflict> {
+///
+/// # Errors
+///
+/// Fails if two lists differ.
+pub fn preference(lists: impl IntoIterator<Item = String>) -> Result<Vec<NodeId>, Conflict> {
     let mut lists: BTreeSet<String> = lists.into_iter().filter(|list| list != "-").collect();
     let list = lists.pop_first().unwrap_or_default();
     match lists.pop_first() {
@@ -100,20 +105,24 @@ pub fn better_leaders(
 
 /// A node that should lead rather than the leader.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Candidate {
+pub struct Candidate {
+    /// The id of the node.
     pub node: NodeId,
     /// The time for which the node has been able to lead without interruption.
     pub able_for: Result<Duration, Obstacle>,
+    /// Whether a recent transfer to the node has failed.
     pub backs_off: bool,
+    /// Whether the node has recently given way as a slow leader.
     pub has_given_way: bool,
 }
 
 /// Returns the first candidate that may take the leadership now, or `None` if there is no
 /// candidate. A leader that `is_leaving` does not wait for a candidate to prove stable.
-pub(super) fn choose(
-    candidates: &[Candidate],
-    is_leaving: bool,
-) -> Result<Option<NodeId>, Blocked> {
+///
+/// # Errors
+///
+/// Returns the obstacle of each candidate, if none may lead.
+pub fn choose(candidates: &[Candidate], is_leaving: bool) -> Result<Option<NodeId>, Blocked> {
     let mut obstacles = Vec::new();
     for candidate in candidates {
         let obstacle = match candidate.able_for {
@@ -222,7 +231,7 @@ pub enum StopError {
 ///
 /// Returns the most serious reason to keep the node running.
 pub fn copies_without(node: &Member, members: &[Member]) -> Result<usize, StopError> {
-    let leader = health::leader(members).filter(|leader| leader.has_majority());
+    let leader = reports::leader(members).filter(|leader| leader.has_majority());
     let leader = leader.ok_or(StopError::NoLeader)?;
     let (mut copies, mut votes, mut obstacles) = (0, 0, String::new());
     let local = members.iter().filter(|member| !member.is_remote());
@@ -258,7 +267,7 @@ pub fn may_stop(node: &Member, members: &[Member]) -> Result<usize, StopError> {
     if node.is_witness {
         return Ok(copies);
     }
-    let leader = health::leader(members).ok_or(StopError::NoLeader)?;
+    let leader = reports::leader(members).ok_or(StopError::NoLeader)?;
     let drained_ms = leader.maintenance.get(&node.name).copied().unwrap_or(0);
     let left_ms = ROUTES_KNOWN_AFTER_MS.saturating_sub(drained_ms);
     if left_ms > 0 {

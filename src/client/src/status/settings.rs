@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use quorumlog_api::{Names, Reason, reasons};
 
-use super::health::{GroupReport, Member, reports};
+use super::reports::{GroupReport, Member, reports};
 
 /// The number of keys that the summary names. The advice names all of them.
 const SUMMARY_KEYS_MAX: usize = 3;
@@ -57,7 +57,7 @@ impl Comparison {
 }
 
 /// Adds the comparison to the report of a group with several members.
-pub(super) fn amend(group: &mut GroupReport) {
+pub fn amend(group: &mut GroupReport) {
     if group.members.len() < 2 {
         return;
     }
