@@ -38,7 +38,7 @@ pub use deployed::applications::Outage;
 pub use deployed::procedures::Procedure;
 pub use error::DrillError;
 pub use external_cluster::{ExternalCluster, ExternalClusterError};
-pub use group::Group;
+pub use group::{Equipment, Group};
 pub use kind::{Kind, Named, Verb};
 pub use phase::{PROBE_TIMEOUT, Settings};
 pub use run::{Drilled, drill};

@@ -27,11 +27,9 @@ pub(super) fn finish(clock: &Clock, target: Target, drills: Vec<Drill>, out: &Pa
         drills,
     };
     report.write(out).map_err(CliError::of)?;
-    print_line(format_args!("{}", terminal::summary(&report)));
-    print_line(format_args!(
-        "report: {}",
-        out.join("report.html").display()
-    ));
+    let (summary, page) = (terminal::summary(&report), out.join("report.html"));
+    print_line(format_args!("{summary}report: {}", page.display()));
+    print_line(format_args!("{}", terminal::conclusion(report.verdict)));
     terminal::print_json(&report);
     Ok(ExitCode::from(report.verdict.exit_code()))
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorumlog_drills::cluster::{Placement, Site, interruption, remove_leftovers};
 use quorumlog_drills::drill::report::{Drill, Place, Run, Target, Verdict};
 use quorumlog_drills::drill::{
-    Created, DrillError, Drilled, ExternalCluster, Group, Kind, Named, Settings, drill,
+    Created, DrillError, Drilled, Equipment, ExternalCluster, Group, Kind, Named, Settings, drill,
 };
 use tokio::runtime::Builder;
 
@@ -193,7 +193,7 @@ struct Stage {
 /// A running temporary cluster and its directory. Consecutive drills reuse it if possible.
 struct TemporaryCluster {
     group: Group,
-    disks: bool,
+    equipment: Equipment,
     dir: tempfile::TempDir,
 }
 
@@ -203,13 +203,16 @@ impl Stage {
         let mut drills = Vec::new();
         let mut nodes = Vec::new();
         for kind in kinds {
-            let disks = self.disks && needs_disks(*kind);
+            let equipment = Equipment {
+                disks: self.disks && needs_disks(*kind),
+                address: matches!(kind, Kind::LeaderKill | Kind::MajorityLoss),
+            };
             let now = match running.take() {
-                Some(running) if running.disks == disks => running,
+                Some(running) if running.equipment == equipment => running,
                 // Stop the old cluster first, because the new cluster uses the same ports.
                 other => {
                     drop(other);
-                    match self.group(disks).await {
+                    match self.group(equipment).await {
                         Ok(started) => started,
                         Err(error) => {
                             print_heading(*kind);
@@ -224,14 +227,14 @@ impl Stage {
             drills.push(drilled.drill);
             running = drilled.group.map(|group| TemporaryCluster {
                 group,
-                disks,
+                equipment,
                 dir: now.dir,
             });
         }
         (drills, nodes)
     }
 
-    async fn group(&self, disks: bool) -> Result<TemporaryCluster, DrillError> {
+    async fn group(&self, equipment: Equipment) -> Result<TemporaryCluster, DrillError> {
         let dir = tempfile::Builder::new()
             .prefix("quorumlog-drill-")
             .tempdir()
@@ -239,8 +242,12 @@ impl Stage {
                 what: "creating a temporary directory".to_owned(),
                 source,
             })?;
-        let group = Group::throw_away(&self.site, &self.server, dir.path(), disks).await?;
-        Ok(TemporaryCluster { group, disks, dir })
+        let group = Group::throw_away(&self.site, &self.server, dir.path(), equipment).await?;
+        Ok(TemporaryCluster {
+            group,
+            equipment,
+            dir,
+        })
     }
 }
 

@@ -90,13 +90,35 @@ pub(super) fn drill_lines(drill: &Drill) -> String {
             .find(|promise| promise.id.starts_with("rpo"));
         let found = lost.map_or("", |promise| promise.found.as_str());
         let _ = write!(text, ": {} guarantees. {found}", drill.promises.len());
-        return text;
+        return text + &refusals(drill).unwrap_or_default();
     }
     for promise in &drill.promises {
         let name = word(promise.verdict);
         let _ = write!(text, "\n    {name:12}  {}: {}", promise.text, promise.found);
     }
     text
+}
+
+/// Returns the line that counts the refusals, for a drill that has lost the majority.
+fn refusals(drill: &Drill) -> Option<String> {
+    let find = |id: &str| drill.promises.iter().find(|promise| promise.id == id);
+    let stored = find("in_sync").and(find("refusals"))?.wrong?;
+    let counts = drill.runs.iter().map(|run| run.counts.refused_by_contract);
+    let refused = table::thousands(counts.sum());
+    Some(format!(
+        "\n  {refused} refused with IN_SYNC_REPLICAS_NOT_ENOUGH, {stored} of them stored"
+    ))
+}
+
+/// Returns the last line of the output.
+pub(super) fn conclusion(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::Held => "PASSED: every checked guarantee held",
+        Verdict::Broken => "FAILED: a guarantee was violated",
+        Verdict::Slow => "INCONCLUSIVE: this machine was too slow for a time limit",
+        Verdict::Unjudged => "INCONCLUSIVE: a guarantee could not be checked",
+        Verdict::Skipped => "SKIPPED: no drill could run",
+    }
 }
 
 /// Formats the summary table of all drills.
@@ -150,7 +172,7 @@ pub(super) fn summary(report: &Report) -> String {
     ];
     let table = table::render(&heading, &rows);
     let advice = client_advice(report);
-    format!("\n{table}\n{advice}overall: {}", word(report.verdict))
+    format!("\n{table}\n{advice}")
 }
 
 /// Returns a line that explains a missed goal of the client pause, or an empty string.

@@ -57,8 +57,11 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
         let rto = run.downtime_ms.expect("a downtime");
         assert!(rto <= run.to_ms - run.from_ms);
         assert!(rto > 1.0 && run.counts.acknowledged > 0, "{run:?}");
-        // The clients wait for their route refresh.
-        assert!(run.client_pause_ms > run.downtime_ms, "{run:?}");
+        // Without the group address, the clients would wait for their route refresh.
+        assert!(
+            run.client_pause_ms.is_some_and(|ms| ms < 20_000.0),
+            "{run:?}"
+        );
     }
     assert!(drill.totals.acknowledged > 0 && drill.totals.commits > 0);
     let terms = drill.timeline.nodes.iter().flat_map(|node| &node.roles);
@@ -74,7 +77,7 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
     assert_eq!(code, i32::from(report.verdict.exit_code()), "{output}");
     let html = std::fs::read_to_string(out.path().join("report.html")).expect("a page");
     assert!(html.contains("leader-kill") && html.contains("Client pause"));
-    assert!(output.contains("Without a group address"), "{output}");
+    assert!(output.contains("drill applications direct"), "{output}");
     let is_development = quorumlog_config::PROFILE == "dev";
     assert_eq!(output.stderr.contains("not optimized"), is_development);
 }
@@ -83,19 +86,26 @@ fn the_leader_kill_drill_reports_downtime_and_no_loss() {
 #[ignore]
 fn the_majority_loss_drill_sees_every_write_refused() {
     let out = tempfile::tempdir().expect("a directory");
-    let (output, report) = drill(&["majority-loss", "--repeat", "1", "--json"], out.path());
+    let (output, report) = drill(&["majority-loss", "--repeat", "2", "--json"], out.path());
     let printed: Report = serde_json::from_str(&output.stdout).expect("only the report");
     assert_eq!(printed.begun_ms, report.begun_ms);
     let drill = &report.drills[0];
     safety_held(drill, &output);
-    let run = &drill.runs[0];
+    assert!(drill.runs[1].hit.ends_with("(with the leader)"), "{output}");
+    for run in &drill.runs {
+        assert!(
+            run.counts.refused > 20 && run.counts.refused == run.counts.refused_by_contract,
+            "{run:?}"
+        );
+        assert!(run.refusal_ms.is_some(), "{run:?}");
+        // The totals would also include the refusals during the repair.
+        assert!(run.counts.refused > 2 * run.counts.unknown, "{run:?}");
+    }
+    let count = "refused with IN_SYNC_REPLICAS_NOT_ENOUGH, 0 of them stored";
     assert!(
-        run.counts.refused > 20 && run.counts.refused == run.counts.refused_by_contract,
-        "{run:?}"
+        drill.verdict != Verdict::Held || output.stderr.contains(count),
+        "{output}"
     );
-    assert!(run.refusal_ms.is_some(), "{run:?}");
-    // The totals would also include the refusals during the repair.
-    assert!(run.counts.refused > 2 * run.counts.unknown, "{run:?}");
 }
 
 #[test]

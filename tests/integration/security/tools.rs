@@ -1,6 +1,7 @@
 //! The commands on a cluster that enforces TLS and access control.
 
 use std::fs::Permissions;
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 
 use quorumlog_drills::cluster::Balancer;
@@ -275,7 +276,7 @@ fn the_doctor_finds_a_certificate_without_the_group_address() {
 #[tokio::test]
 #[ignore]
 async fn a_drill_works_with_tls_users_a_group_address_and_no_automatic_creation() {
-    let balancer = Balancer::start().await.unwrap();
+    let balancer = Balancer::start(Ipv4Addr::LOCALHOST).await.unwrap();
     let setup = Setup::default()
         .with("brokerGroupAddress", &balancer.address.to_string())
         .with("autoCreateTopicEnable", "false")

@@ -1,6 +1,7 @@
 //! The target of a drill: a temporary group or an external cluster. This module applies a [`Verb`]
 //! to nodes. The drill scripts decide which verb to apply and when.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use super::kind::{Kind, Verb};
 use crate::cluster::disk::{Disk, Disks, Frozen, Kind as FileSystem};
 use crate::cluster::switch::{End, both, isolated};
 use crate::cluster::{
-    Cluster, ClusterError, Ended, Placement, Setup, Site, View, Views, agreed_leader, views,
-    wait_leader,
+    Balancer, Cluster, ClusterError, Ended, Network, Placement, Setup, Site, View, Views,
+    agreed_leader, views, wait_leader,
 };
 use crate::retry::retry;
 use crate::workload::Node;
@@ -32,6 +33,15 @@ enum How {
     ExternalCluster(ExternalCluster),
 }
 
+/// The optional parts of a temporary group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Equipment {
+    /// A disk for each node, if the machine supports loop devices.
+    pub disks: bool,
+    /// A load balancer as the group address. It handles only nodes whose process has ended.
+    pub address: bool,
+}
+
 /// A temporary group. The fields are dropped in order, and no drop may block on a later field.
 struct Temporary {
     /// The frozen file system, if any. It is dropped first, because a node cannot exit while its
@@ -42,11 +52,12 @@ struct Temporary {
     disks: Disks,
     /// The reason why the nodes have no disks of their own.
     no_disks: String,
+    /// The group address, if the group has one.
+    balancer: Option<Balancer>,
 }
 
 impl Group {
-    /// Starts a temporary group in `dir`. If `disks` is set and the machine supports loop devices,
-    /// each node gets its own disk.
+    /// Starts a temporary group in `dir`.
     ///
     /// # Errors
     ///
@@ -55,10 +66,12 @@ impl Group {
         site: &Arc<Site>,
         server: &Path,
         dir: &Path,
-        disks: bool,
+        equipment: Equipment,
     ) -> Result<Group, DrillError> {
         let none = Disks::default;
-        let made = disks.then(|| Disks::create(site.nodes(), FileSystem::Xfs, Disk::create));
+        let made = equipment
+            .disks
+            .then(|| Disks::create(site.nodes(), FileSystem::Xfs, Disk::create));
         let (disks, no_disks) = match made {
             None => (none(), "needs root and loop devices".to_owned()),
             Some(Ok(disks)) => (disks, String::new()),
@@ -74,6 +87,17 @@ impl Group {
                 .with("diskReserveBytes", "33554432");
             setup.stores = disks.iter().map(|disk| disk.path().to_owned()).collect();
         }
+        let mut balancer = None;
+        if equipment.address {
+            let ip = site
+                .network()
+                .map_or(Ipv4Addr::LOCALHOST, |_| Network::CLIENTS);
+            let started = Balancer::start(ip).await.map_err(ClusterError::from)?;
+            let address = |at| SocketAddr::new(site.address(at), site.first_port(at));
+            started.set_nodes((0..site.nodes()).map(address).collect());
+            setup = setup.with("brokerGroupAddress", &started.address.to_string());
+            balancer = Some(started);
+        }
         let cluster = Cluster::start(site, &setup).await?;
         Ok(Group {
             nodes: cluster.nodes(),
@@ -82,6 +106,7 @@ impl Group {
                 cluster,
                 disks,
                 no_disks,
+                balancer,
             })),
         })
     }
@@ -156,6 +181,18 @@ impl Group {
     /// Fails if no leader appears in time.
     pub async fn leader(&self) -> Result<usize, DrillError> {
         Ok(wait_leader(async || self.views().await).await?)
+    }
+
+    /// Makes a temporary group address lead to the leader, which is the worst case for its clients.
+    pub(crate) async fn prefer_leader(&self) -> Result<(), DrillError> {
+        if let How::Own(own) = &self.how
+            && let Some(balancer) = &own.balancer
+        {
+            let mut addresses: Vec<_> = self.nodes.iter().map(|node| node.address).collect();
+            addresses.rotate_left(self.leader().await?);
+            balancer.set_nodes(addresses);
+        }
+        Ok(())
     }
 
     /// Waits until all nodes respond, agree on a leader and lag by at most [`LAG_MAX`] entries.

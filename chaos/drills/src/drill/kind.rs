@@ -92,7 +92,8 @@ impl Verb {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
     /// The leader is killed (SIGKILL) under load, and restarted once the clients have resumed.
-    /// Without a group address, they need about 30 s.
+    /// They use the group address, which a temporary group has. Without one, they can pause for
+    /// 30 s, as `quorumlog drill applications direct` shows.
     LeaderKill,
     /// The leader is paused (SIGSTOP) for 1.5 s under load, and resumes after it has been replaced.
     LeaderPause,
@@ -101,8 +102,8 @@ pub enum Kind {
     /// A machine drops all packets until the clients have resumed. The repetitions hit the machines
     /// in turn, starting with the leader.
     SilentMachine,
-    /// Both followers are killed in turn and then restarted. In between, the leader must refuse
-    /// every write.
+    /// Two of three nodes are killed in turn and then restarted. In between, the survivor must
+    /// refuse every write. Every second repetition kills the leader too.
     MajorityLoss,
     /// All nodes lose power at the same time under load, and then restart. Data that was not
     /// fsynced is lost.

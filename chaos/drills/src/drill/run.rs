@@ -147,7 +147,7 @@ impl Steps for DrillState {
         let jitter = Duration::from_millis(rng.below(JITTER_MS) as u64);
         self.measure_baseline(BASELINE + jitter).await;
         let begun = Instant::now();
-        let mut done = scripts::run(self).await?;
+        let mut done = scripts::run(self, number).await?;
         if done.problem.is_none() {
             // The repair can pause the clients too, for example if the group address moves back.
             done.problem = scripts::wait_clients(self, Instant::now()).await;

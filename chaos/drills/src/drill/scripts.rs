@@ -83,15 +83,15 @@ const PATIENCE_MIN_MS: f64 = 30_000.0;
 pub const REFUSALS: u64 = 30;
 /// Time in milliseconds allowed for these refusals.
 const REFUSALS_WITHIN_MS: f64 = 5_000.0;
-/// How long the majority stays lost after these refusals. The leader first holds writes for
+/// How long the majority stays lost after these refusals. The survivor first holds writes for
 /// `writeHoldTimeout`, so a shorter fault would show mostly unknown outcomes.
 const REFUSING: Duration = Duration::from_secs(5);
 /// Time in milliseconds allowed for the clients to resume: two route refreshes, and their timeouts.
 const CLIENTS_WITHIN_MS: f64 = 70_000.0;
 const MS: Duration = Duration::from_millis(1);
 
-/// Runs one repetition of a drill.
-pub async fn run(state: &mut DrillState) -> Result<Done, DrillError> {
+/// Runs repetition `number` of a drill, counted from 1.
+pub async fn run(state: &mut DrillState, number: u32) -> Result<Done, DrillError> {
     let all: Vec<usize> = (0..state.group.nodes().len()).collect();
     let leader = state.group.leader().await?;
     match state.kind {
@@ -114,7 +114,7 @@ pub async fn run(state: &mut DrillState) -> Result<Done, DrillError> {
             let follower = (leader + 1) % all.len();
             strike(state, &[follower], "follower", MS * 2000).await
         }
-        Kind::MajorityLoss => majority_loss(state, leader).await,
+        Kind::MajorityLoss => majority_loss(state, leader, number.is_multiple_of(2)).await,
         Kind::RollingRestart => {
             let mut done = Done::default();
             for at in all {
@@ -194,20 +194,32 @@ async fn strike(
     Ok(done)
 }
 
-/// Kills a minority of followers, then the remaining followers, and restarts them all.
-async fn majority_loss(state: &mut DrillState, leader: usize) -> Result<Done, DrillError> {
+/// Kills a minority of followers, then all other nodes but one, and restarts them all.
+async fn majority_loss(
+    state: &mut DrillState,
+    leader: usize,
+    kills_leader: bool,
+) -> Result<Done, DrillError> {
     let kind = Kind::MajorityLoss;
     let count = state.group.nodes().len();
-    let others: Vec<usize> = (0..count).filter(|at| *at != leader).collect();
+    let mut others: Vec<usize> = (0..count).filter(|at| *at != leader).collect();
+    let (survivor, last_role, roles) = match others.last_mut().filter(|_| kills_leader) {
+        Some(spared) => (
+            std::mem::replace(spared, leader),
+            "leader",
+            "with the leader",
+        ),
+        None => (leader, "follower", "followers"),
+    };
     let (first, last) = others.split_at((count - 1) / 2);
     let minority = damage(state, kind.damage(), first, "follower").await?;
     // A majority is still available, so writes must continue.
     sleep(MS * 300).await;
     let interrupted = wait_acknowledged(state, minority.effective).await;
-    let majority = damage(state, kind.damage(), last, "follower").await?;
+    let majority = damage(state, kind.damage(), last, last_role).await?;
     state.recorder.fault_start(QUORUM_LOSS, &[]);
     sleep(MS * 1200).await;
-    let survivor = state.group.nodes()[leader].name.clone();
+    let survivor = state.group.nodes()[survivor].name.clone();
     wait_until(state, REFUSALS_WITHIN_MS, |all| {
         let recent = all.writes.iter().rev();
         let recent = recent.take_while(|sample| sample.done >= majority.effective);
@@ -220,7 +232,7 @@ async fn majority_loss(state: &mut DrillState, leader: usize) -> Result<Done, Dr
     state.recorder.fault_end(QUORUM_LOSS);
     let back = state.meter.now();
     let mut done = Done {
-        hit: format!("{} (followers)", names(state, &others)),
+        hit: format!("{} ({roles})", names(state, &others)),
         begun: minority.start,
         needed_repair: Some(back),
         lost: Some(Lost {

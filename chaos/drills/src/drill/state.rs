@@ -98,6 +98,7 @@ impl DrillState {
             self.begin(completed / runs_per_phase + 1).await?;
         }
         if !self.settings.downtime_only {
+            self.group.prefer_leader().await?;
             let started = clients::start(
                 self.group.nodes(),
                 &self.name_servers,

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// A load balancer on loopback. Dropping it closes its connections.
+/// A load balancer. Dropping it closes its connections.
 pub struct Balancer {
     /// The address that clients connect to.
     pub address: SocketAddr,
@@ -17,13 +17,13 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    /// Listens on a free port, without nodes.
+    /// Listens on a free port of `ip`, without nodes.
     ///
     /// # Errors
     ///
     /// Fails if no port is free.
-    pub async fn start() -> std::io::Result<Balancer> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    pub async fn start(ip: Ipv4Addr) -> std::io::Result<Balancer> {
+        let listener = TcpListener::bind((ip, 0)).await?;
         let address = listener.local_addr()?;
         let (nodes, current) = watch::channel(Vec::new());
         let mut task = JoinSet::new();

@@ -1,6 +1,7 @@
 //! The fixture of the drills that start their own brokers: a temporary deployment, an application,
 //! and the operator's actions on them.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -103,7 +104,9 @@ impl Rig {
             Layout::Witness => brokers.start_group_with_last(count, keys, "witness=true")?,
             Layout::Remote => brokers.start_group_with_last(count, keys, "asyncLearner=true")?,
             Layout::Balanced => {
-                let address = balancer.insert(Balancer::start().await?).address;
+                let address = balancer
+                    .insert(Balancer::start(Ipv4Addr::LOCALHOST).await?)
+                    .address;
                 brokers.start_group(count, &format!("{keys}\nbrokerGroupAddress={address}"))?;
             }
             Layout::TwoGroups => {
