@@ -17,13 +17,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for all nodes to reconnect to a restarted node.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const CHANGE_RECORDED_WITHIN: Duration = Duration::from_millis(250);
 
 #[derive(clap::Subcommand, Debug, Serialize, Deserialize)]
 pub(super) enum Action {
-    /// Kill a node of the running local cluster with SIGKILL
+    /// Kill nodes of the running local cluster with SIGKILL
     Kill {
-        /// A node such as n0 or RaftNode01-n0, or `leader` for the leader of the first group
-        node: String,
+        /// Nodes such as n0 or RaftNode01-n0, or `leader` for the leader of the first group
+        #[arg(required = true)]
+        node: Vec<String>,
     },
     /// Restart a node of the running local cluster, and wait until it has caught up
     Restart {
@@ -36,9 +38,17 @@ impl Action {
     /// Performs the action, and returns its output.
     pub async fn perform(self, nodes: &mut Nodes, page: &PageProxy) -> Result<String, CliError> {
         match self {
-            Action::Kill { node } => {
-                let at = find(nodes, &node).await?;
-                kill(nodes, at).await
+            Action::Kill { node: names } => {
+                let mut chosen = Vec::new();
+                for name in &names {
+                    chosen.push(find(nodes, name).await?);
+                }
+                let mut lines = Vec::new();
+                for &at in &chosen {
+                    lines.push(kill(nodes, at).await?);
+                }
+                lines.extend(acknowledgement(nodes, chosen[0]).await);
+                Ok(lines.join("\n"))
             }
             Action::Restart { node: Some(node) } => {
                 let at = find(nodes, &node).await?;
@@ -58,7 +68,7 @@ impl Action {
 
 async fn find(nodes: &Nodes, name: &str) -> Result<usize, CliError> {
     let found = match name {
-        "leader" => wait_for_leader(nodes, 0).await,
+        "leader" | "master" => wait_for_leader(nodes, 0).await,
         _ => nodes
             .nodes
             .iter()
@@ -79,8 +89,8 @@ async fn kill(nodes: &mut Nodes, at: usize) -> Result<String, CliError> {
         return Ok(format!("{label} is already down"));
     };
     let mut output = format!("killed {label} (pid {pid}) with SIGKILL");
-    if !nodes.has_majority(at) {
-        output += "; its group has no majority";
+    if let Some(lack) = nodes.lack(at) {
+        output += &format!("; its group has no {lack}");
     } else if was_leader && let Some(leader) = wait_for_leader(nodes, at).await {
         let (leader, seconds) = (&nodes.nodes[leader].label, killed.elapsed().as_secs_f64());
         output += &format!("; {leader} is the leader after {seconds:.1} s");
@@ -113,7 +123,39 @@ async fn restart(
     }
     // A group can stay degraded for another reason, such as a maintenance.
     let _ = timeout(RECONNECT_TIMEOUT, wait_for_health(nodes, chosen)).await;
+    lines.extend(acknowledgement(nodes, chosen[0]).await);
     Ok(lines.join("\n"))
+}
+
+/// Describes how the master of node `at` acknowledges writes, once it has noticed which slaves run.
+/// Returns `None` if the group has no master, or if the master has not noticed it in time.
+pub(super) async fn acknowledgement(nodes: &Nodes, at: usize) -> Option<String> {
+    let members = nodes.group_of(at);
+    let master = &nodes.nodes[members[0]];
+    master.broker_id.filter(|_| nodes.lack(at).is_none())?;
+    let running = members
+        .iter()
+        .filter(|member| nodes.is_running(**member))
+        .count();
+    let connector = client::connector(RECONNECT_TIMEOUT);
+    let noticed = async {
+        loop {
+            // The master records a change shortly after it has happened.
+            sleep(CHANGE_RECORDED_WITHIN).await;
+            let report = connector
+                .ask(&master.address(), &status::node_report())
+                .await
+                .ok()?;
+            if report.in_sync == Some(running) {
+                let (_, writes) = report.in_sync_changes.last()?.rsplit_once("writes: ")?;
+                return Some(format!(
+                    "{running} of {} replicas in sync; writes: {writes}",
+                    members.len()
+                ));
+            }
+        }
+    };
+    timeout(RECONNECT_TIMEOUT, noticed).await.ok()?
 }
 
 /// Waits until the groups of the `chosen` nodes are healthy, except those with a stopped node.
@@ -136,15 +178,15 @@ async fn health(nodes: &Nodes, at: usize) -> Result<State, ClientError> {
     Ok(group.health.state)
 }
 
-/// Waits until node `at` has caught up or lacks a majority, and describes that state.
-async fn wait_for_start(nodes: &mut Nodes, at: usize) -> Result<&'static str, CliError> {
+/// Waits until node `at` has caught up or cannot have a leader, and describes that state.
+async fn wait_for_start(nodes: &mut Nodes, at: usize) -> Result<String, CliError> {
     loop {
         if let Some(error) = CliError::join(nodes.newly_exited().into_iter().map(CliError::new)) {
             return Err(error);
         }
-        match view(nodes, at).await {
-            Some(_) if !nodes.has_majority(at) => return Ok("its group has no majority"),
-            Some(view) if view.ready => return Ok("it has caught up"),
+        match (view(nodes, at).await, nodes.lack(at)) {
+            (Some(_), Some(lack)) => return Ok(format!("its group has no {lack}")),
+            (Some(view), None) if view.ready => return Ok("it has caught up".to_string()),
             _ => sleep(POLL_INTERVAL).await,
         }
     }
@@ -153,7 +195,7 @@ async fn wait_for_start(nodes: &mut Nodes, at: usize) -> Result<&'static str, Cl
 /// Returns the leader in the group of node `at`, or `None` if the group cannot elect a leader.
 async fn wait_for_leader(nodes: &Nodes, at: usize) -> Option<usize> {
     let started = Instant::now();
-    while nodes.has_majority(at) && started.elapsed() < TIMEOUT {
+    while nodes.lack(at).is_none() && started.elapsed() < TIMEOUT {
         for member in nodes.group_of(at) {
             if view(nodes, member).await.is_some_and(|view| view.leads) {
                 return Some(member);

@@ -28,6 +28,7 @@ use self::directory::Directory;
 use self::nodes::Nodes;
 use self::page::PageProxy;
 use self::plan::Node;
+use super::args::Setting;
 use super::error::exit_status;
 use super::{CliError, CliResult, runtime, serve, table};
 
@@ -57,6 +58,13 @@ pub(super) struct ClusterArgs {
     /// Make the last node of each group a witness, which votes but keeps only the tail of the log
     #[arg(long)]
     witness: bool,
+    /// Start a master with this many slaves, instead of nodes that elect a leader
+    #[arg(long, value_name = "N", conflicts_with_all = ["nodes", "witness"])]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=4))]
+    slaves: Option<u16>,
+    /// Keys for the configuration files of all nodes, such as inSyncReplicas=2
+    #[arg(long, value_name = "KEY=VALUE", num_args = 1..)]
+    set: Vec<Setting>,
     /// Exit after the self-test, with status 0 only if it passed
     #[arg(long)]
     check: bool,
@@ -78,7 +86,9 @@ async fn demonstrate(args: &ClusterArgs) -> CliResult {
     let control = control::listen(args.base_port)?;
     // The directory is dropped after the nodes have stopped.
     let dir = Directory::open(args.dir.as_deref())?;
-    let count = args.nodes.parse().unwrap_or(3);
+    let count = args
+        .slaves
+        .map_or(args.nodes.parse().unwrap_or(3), |slaves| slaves + 1);
     let mut planned = plan::plan(args.groups, count, args.base_port, &dir.path)?;
     planned.iter_mut().for_each(Node::avoid_taken_grpc_port);
     if args.witness {
@@ -88,6 +98,15 @@ async fn demonstrate(args: &ClusterArgs) -> CliResult {
         let last_nodes = planned.iter_mut().rev().step_by(count.into());
         last_nodes.for_each(Node::make_witness);
     }
+    if args.slaves.is_some() {
+        for (node, broker_id) in planned.iter_mut().zip((0..count).cycle()) {
+            node.broker_id = Some(broker_id);
+        }
+    }
+    let files = plan::config_files(&planned, &args.set)?;
+    for warning in plan::check_files(&files, &args.set)? {
+        print(&format!("warning: {warning}"));
+    }
     nodes::check_ports(&planned)?;
     let port = plan::page_port(args.base_port);
     let browsers = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
@@ -96,7 +115,7 @@ async fn demonstrate(args: &ClusterArgs) -> CliResult {
     let data_nodes = first_group.filter(|node| !node.is_witness);
     let page = PageProxy::new(data_nodes.map(|node| node.http_port).collect());
 
-    let mut nodes = Nodes::start(planned)?;
+    let mut nodes = Nodes::start(planned, &files)?;
     let pids: Vec<String> = nodes.pids().iter().map(u32::to_string).collect();
     print(&format!(
         "starting {} nodes (pids {}), files in {}",
@@ -110,6 +129,9 @@ async fn demonstrate(args: &ClusterArgs) -> CliResult {
     };
     if args.check || !passed {
         return Ok(exit_status(passed));
+    }
+    if let Some(line) = actions::acknowledgement(&nodes, 0).await {
+        print(&line);
     }
     print(&format!(
         "\n{}",
@@ -175,10 +197,12 @@ fn render(nodes: &[Node], checked: &[Checked]) -> String {
     // The first column appears only with several groups.
     let first = usize::from(checked.len() == 1);
     let row = |(node, (sent, (view, read))): (&Node, (u64, &(View, Option<u64>)))| {
-        let role = match (node.is_witness, view.leads) {
-            (true, _) => "witness",
-            (false, true) => "leader",
-            (false, false) => "follower",
+        let role = match node.broker_id {
+            Some(0) => "master",
+            Some(_) => "slave",
+            None if node.is_witness => "witness",
+            None if view.leads => "leader",
+            None => "follower",
         };
         let sent = table::thousands(sent);
         let read = read.map_or("-".to_string(), table::thousands);
@@ -216,6 +240,10 @@ fn how_to_connect(nodes: &[Node], base_port: u16) -> String {
         plan::BASE_PORT => String::new(),
         _ => format!(" --base-port {base_port}"),
     };
+    let fault = match nodes[0].broker_id {
+        Some(_) => "lose a slave:  quorumlog cluster kill n1",
+        None => "failover:      quorumlog cluster kill leader",
+    };
     let servers = plan::name_servers(nodes);
     let list = servers.join(";");
     let quoted: Vec<String> = servers.iter().map(|s| format!("\"{s}\"")).collect();
@@ -233,7 +261,7 @@ fn how_to_connect(nodes: &[Node], base_port: u16) -> String {
          gRPC     endpoints \"{}\"\n\
          web page:      http://127.0.0.1:{page}/\n\
          status:        quorumlog status{option}\n\
-         failover:      quorumlog cluster kill leader{base}\n\
+         {fault}{base}\n\
          recovery:      quorumlog cluster restart{base}\n\
          benchmark:     quorumlog bench produce{option} --connections 64 -i 16\n\
          Press Ctrl-C to stop the cluster.",

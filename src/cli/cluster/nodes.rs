@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorumlog_drills::cluster::ServerProcess;
 use rustix::process::Signal;
 
-use super::plan::{Node, config_text};
+use super::plan::Node;
 use crate::CliError;
 
 /// The time between SIGTERM and SIGKILL.
@@ -41,14 +41,14 @@ pub(super) fn port_error(port: u16, purpose: &str, error: &std::io::Error) -> Cl
 }
 
 impl Nodes {
-    /// Writes the configuration of each node and starts it.
-    pub fn start(nodes: Vec<Node>) -> Result<Nodes, CliError> {
+    /// Writes the configuration file of each node, and starts the node.
+    pub fn start(nodes: Vec<Node>, files: &[String]) -> Result<Nodes, CliError> {
         let mut started = Nodes {
             nodes,
             children: Vec::new(),
         };
-        for node in &started.nodes {
-            write_config(node, &started.nodes)?;
+        for (node, text) in started.nodes.iter().zip(files) {
+            write_config(node, text)?;
             let child = spawn(node)?;
             started.children.push(Some(child));
         }
@@ -74,11 +74,14 @@ impl Nodes {
         (0..self.nodes.len()).filter(is_member).collect()
     }
 
-    /// Returns whether a majority is running in the broker group of node `at`.
-    pub fn has_majority(&self, at: usize) -> bool {
+    /// Returns what the broker group of node `at` lacks for a leader: `majority` or `master`.
+    pub fn lack(&self, at: usize) -> Option<&'static str> {
         let members = self.group_of(at);
+        if self.nodes[at].broker_id.is_some() {
+            return (!self.is_running(members[0])).then_some("master");
+        }
         let running = members.iter().filter(|member| self.is_running(**member));
-        running.count() * 2 > members.len()
+        (running.count() * 2 <= members.len()).then_some("majority")
     }
 
     /// Kills node `at` with SIGKILL. Returns its process id, or `None` if it was not running.
@@ -143,7 +146,7 @@ impl Drop for Nodes {
     }
 }
 
-fn write_config(node: &Node, nodes: &[Node]) -> Result<(), CliError> {
+fn write_config(node: &Node, text: &str) -> Result<(), CliError> {
     let fail = |what: &str, error: std::io::Error| {
         CliError::new(format!(
             "cannot {what} {}: {error}. Choose another directory with --dir",
@@ -151,7 +154,7 @@ fn write_config(node: &Node, nodes: &[Node]) -> Result<(), CliError> {
         ))
     };
     std::fs::create_dir_all(&node.dir).map_err(|e| fail("create", e))?;
-    std::fs::write(node.config_file(), config_text(node, nodes)).map_err(|e| fail("write to", e))
+    std::fs::write(node.config_file(), text).map_err(|e| fail("write to", e))
 }
 
 fn spawn(node: &Node) -> Result<ServerProcess, CliError> {

@@ -1,11 +1,14 @@
 //! Ports, directories and configuration files of a local cluster.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use quorumlog_config::Config;
 use quorumlog_drills::workload;
 
 use crate::CliError;
+use crate::args::Setting;
 
 /// The default client port of the first node, as in RocketMQ's DLedger quick start.
 pub(super) const BASE_PORT: u16 = 30911;
@@ -64,6 +67,8 @@ pub(super) struct Node {
     pub http_port: u16,
     pub dir: PathBuf,
     pub is_witness: bool,
+    /// In master/slave mode, the `brokerId`. It is 0 for the master.
+    pub broker_id: Option<u16>,
 }
 
 impl Node {
@@ -110,7 +115,10 @@ impl Node {
             ("listenPort", self.client_port),
             ("writeFrontPort", self.client_port + 1),
             ("namesrvListenPort", self.namesrv_port),
-            ("dLegerPeers", self.peer_port),
+            (
+                self.broker_id.map_or("dLegerPeers", |_| "haListenPort"),
+                self.peer_port,
+            ),
             ("grpcServerPort", self.grpc_port),
             ("metricsPromExporterPort", self.http_port),
         ];
@@ -155,59 +163,99 @@ pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec
             grpc_port: GRPC.of_node(number, base),
             http_port: HTTP.of_node(number, base),
             is_witness: false,
+            broker_id: None,
         }
     };
     Ok((0..groups * count).map(node).collect())
 }
 
-/// Returns the contents of the configuration file of `node`.
-pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
-    let group = &node.group;
-    let peers: Vec<String> = nodes
+/// Returns the keys that place `node` in the cluster.
+fn placement(node: &Node, nodes: &[Node]) -> Vec<(&'static str, String)> {
+    let members = nodes.iter().filter(|other| other.group == node.group);
+    let peers = members.map(|member| format!("{}-127.0.0.1:{}", member.name, member.peer_port));
+    let peers: Vec<String> = peers.collect();
+    let mut keys = vec![
+        ("brokerName", node.group.clone()),
+        ("brokerIP1", "127.0.0.1".to_string()),
+        ("bindAddress", "127.0.0.1".to_string()),
+        ("listenPort", node.client_port.to_string()),
+        ("namesrvListenPort", node.namesrv_port.to_string()),
+        ("grpcServerPort", node.grpc_port.to_string()),
+        ("metricsPromExporterPort", node.http_port.to_string()),
+        (
+            "storePathRootDir",
+            node.dir.join("store").display().to_string(),
+        ),
+    ];
+    // Other groups and slaves find a node through the built-in name servers.
+    if peers.len() < nodes.len() || node.broker_id.is_some() {
+        keys.push(("namesrvAddr", name_servers(nodes).join(";")));
+    }
+    match node.broker_id {
+        Some(id) => keys.extend([
+            ("brokerId", id.to_string()),
+            ("haListenPort", node.peer_port.to_string()),
+        ]),
+        None => keys.extend([
+            ("enableDLegerCommitLog", "true".to_string()),
+            ("dLegerGroup", node.group.clone()),
+            ("dLegerPeers", peers.join(";")),
+            ("dLegerSelfId", node.name.clone()),
+        ]),
+    }
+    keys.extend(node.is_witness.then(|| ("witness", "true".to_string())));
+    keys
+}
+
+/// Returns the contents of the configuration file of each node, with the user's `settings`.
+pub(super) fn config_files(nodes: &[Node], settings: &[Setting]) -> Result<Vec<String>, CliError> {
+    let file = |node: &Node| {
+        let mut keys = BTreeMap::from([
+            ("brokerClusterName", "RaftCluster"),
+            ("webShowMessages", "true"),
+            // The disk is shared with other programs, so only diskReserveBytes limits its use.
+            ("cleanFileForciblyEnable", "false"),
+            ("diskSpaceWarningLevelRatio", "100"),
+        ]);
+        keys.extend((!node.is_witness).then_some(("slaveReadEnable", "true")));
+        keys.extend(node.broker_id.map(|_| ("brokerRole", "SYNC_MASTER")));
+        keys.extend(
+            settings
+                .iter()
+                .map(|set| (set.key.as_str(), set.value.as_str())),
+        );
+        if node.broker_id > Some(0) {
+            keys.insert("brokerRole", "SLAVE");
+        }
+        let placement = placement(node, nodes);
+        for (key, value) in &placement {
+            if keys.insert(key, value).is_some() {
+                return Err(CliError::new(format!(
+                    "--set cannot change {key}. Use --base-port, --dir, --nodes or --slaves"
+                )));
+            }
+        }
+        let line =
+            |(key, value): (&&str, &&str)| format!("{key}={}\n", value.replace('\\', "\\\\"));
+        let lines: String = keys.iter().map(line).collect();
+        Ok(format!("# Written by `quorumlog cluster`.\n{lines}"))
+    };
+    nodes.iter().map(file).collect()
+}
+
+/// Fails if a file is invalid. Returns the first node's warnings about the user's `settings`.
+pub(super) fn check_files(files: &[String], settings: &[Setting]) -> Result<Vec<String>, CliError> {
+    let parsed = files.iter().map(|text| Config::parse(text, "broker.conf"));
+    let configs = parsed
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(CliError::of)?;
+    let is_asked = |warning: &&String| settings.iter().any(|set| warning.contains(&set.key));
+    Ok(configs[0]
+        .warnings
         .iter()
-        .filter(|n| n.group == *group)
-        .map(|n| format!("{}-127.0.0.1:{}", n.name, n.peer_port))
-        .collect();
-    // With several groups, each node registers with all built-in name servers.
-    let registration = if peers.len() < nodes.len() {
-        format!("namesrvAddr={}\n", name_servers(nodes).join(";"))
-    } else {
-        String::new()
-    };
-    let role = if node.is_witness {
-        "witness=true"
-    } else {
-        "slaveReadEnable=true"
-    };
-    format!(
-        "# Written by `quorumlog cluster`.\n\
-         brokerClusterName=RaftCluster\n\
-         brokerName={group}\n\
-         brokerIP1=127.0.0.1\n\
-         bindAddress=127.0.0.1\n\
-         listenPort={}\n\
-         namesrvListenPort={}\n\
-         grpcServerPort={}\n\
-         metricsPromExporterPort={}\n\
-         webShowMessages=true\n\
-         {registration}\
-         storePathRootDir={}\n\
-         enableDLegerCommitLog=true\n\
-         dLegerGroup={group}\n\
-         dLegerPeers={}\n\
-         dLegerSelfId={}\n\
-         {role}\n\
-         # The disk is shared with other programs, so only diskReserveBytes limits its use.\n\
-         cleanFileForciblyEnable=false\n\
-         diskSpaceWarningLevelRatio=100\n",
-        node.client_port,
-        node.namesrv_port,
-        node.grpc_port,
-        node.http_port,
-        escaped(&node.dir.join("store")),
-        peers.join(";"),
-        node.name,
-    )
+        .filter(is_asked)
+        .cloned()
+        .collect())
 }
 
 /// Returns the addresses of the nodes' built-in name servers.
@@ -215,15 +263,8 @@ pub(super) fn name_servers(nodes: &[Node]) -> Vec<String> {
     nodes.iter().filter_map(Node::namesrv).collect()
 }
 
-/// Escapes a path for use as a value in a Java properties file.
-fn escaped(path: &Path) -> String {
-    path.display().to_string().replace('\\', "\\\\")
-}
-
 #[cfg(test)]
 mod tests {
-    use quorumlog_config::Config;
-
     use super::*;
 
     fn ports(nodes: &[Node]) -> Vec<(u16, u16, u16)> {
@@ -283,15 +324,39 @@ mod tests {
     #[test]
     fn only_the_first_two_groups_are_name_servers() {
         let nodes = plan(16, 3, BASE_PORT, Path::new("/d")).unwrap();
-        let config = Config::parse(&config_text(&nodes[6], &nodes), "n0").unwrap();
+        let config = Config::parse(&config_files(&nodes, &[]).unwrap()[6], "n0").unwrap();
         assert_eq!(config.warnings, Vec::<String>::new());
         assert_eq!((config.namesrv_port, config.name_servers.len()), (0, 6));
     }
 
     #[test]
+    fn settings_replace_the_defaults_but_not_the_placement() {
+        let mut nodes = plan(1, 2, BASE_PORT, Path::new("/d")).unwrap();
+        (nodes[0].broker_id, nodes[1].broker_id) = (Some(0), Some(1));
+        let check = |text: &str| {
+            let settings = [text.parse().unwrap()];
+            let files = config_files(&nodes, &settings).map_err(|error| error.to_string())?;
+            let warnings = check_files(&files, &settings).map_err(|error| error.to_string())?;
+            Ok::<_, String>((files, warnings))
+        };
+        let (files, warnings) = check("brokerRole=ASYNC_MASTER").unwrap();
+        assert!(
+            files[0].contains("=ASYNC_MASTER") && files[1].contains("=SLAVE"),
+            "{warnings:?}"
+        );
+        assert!(check("inSyncReplica=2").unwrap().1[0].contains("did you mean"));
+        assert!(
+            check("inSyncReplicas=two")
+                .unwrap_err()
+                .contains("inSyncReplicas")
+        );
+        assert!(check("listenPort=1").unwrap_err().contains("--base-port"));
+    }
+
+    #[test]
     fn the_written_configuration_is_read_back_without_a_warning() {
         let nodes = plan(1, 3, BASE_PORT, Path::new("/d e")).unwrap();
-        let config = Config::parse(&config_text(&nodes[1], &nodes), "n1").unwrap();
+        let config = Config::parse(&config_files(&nodes, &[]).unwrap()[1], "n1").unwrap();
         assert_eq!(config.warnings, Vec::<String>::new());
         assert_eq!((config.listen_port, config.namesrv_port), (30921, 9877));
         assert_eq!(config.group.node, 2);

@@ -117,6 +117,28 @@ fn a_cluster_with_a_witness_fails_over() {
 
 #[test]
 #[ignore]
+fn a_master_shows_a_quorum_write_and_a_downgrade() {
+    let quorum = "cluster --slaves 2 --set totalReplicas=3 inSyncReplicas=2";
+    for (keys, writes, code) in [
+        ("", "writes: refused", 1),
+        (" enableAutoInSyncReplicas=true", "acknowledged by 1", 0),
+    ] {
+        let demo = DemoGroup::start(&format!("{quorum}{keys}"));
+        assert_contains(
+            demo.output.clone(),
+            "3 of 3 replicas in sync; writes: acknowledged by 2",
+        );
+        run(&demo, "topic create orders", 0);
+        assert_contains(run(&demo, "cluster kill n1 n2", 0), writes);
+        run(&demo, "send orders alone", code);
+        assert_contains(run(&demo, "cluster restart", 0), "acknowledged by 2");
+        assert_contains(run(&demo, "cluster kill master", 0), "has no master");
+        assert_contains(run(&demo, "cluster restart", 0), "caught up");
+    }
+}
+
+#[test]
+#[ignore]
 fn the_page_shows_message_bodies() {
     let demo = DemoGroup::start("cluster --nodes 1");
     run(&demo, "topic create orders --queues 1", 0);
