@@ -200,8 +200,10 @@ impl Acks {
         };
         let count = in_sync.len();
         let names = self.list(&in_sync);
+        let verb = if count == 1 { "is" } else { "are" };
         assert!(count < required_min, "{count} of {required_min} suffice");
-        let why = format!("{count} of {required_min} replicas are in sync ({names})");
+        let why =
+            format!("{required_min} replicas must be in sync, but only {count} {verb} ({names})");
         Err((Refusal::NoQuorum(why), since.elapsed()))
     }
 

@@ -5,7 +5,7 @@
 //! Responses, metrics, alerts and the console all derive their cause from the result.
 
 use quorumlog_api::Refusal;
-use quorumlog_raft::{Group, Refusal as LogRefusal, WriteKind};
+use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
@@ -18,6 +18,9 @@ struct Evidence {
     follows: bool,
     /// Whether the leader has changed since the request arrived.
     has_new_leader: bool,
+    /// The number of voters, and of those that respond to this node, which may be one of them.
+    voters: usize,
+    responding: usize,
 }
 
 impl Evidence {
@@ -29,11 +32,31 @@ impl Evidence {
         };
         let connectivity = group.connectivity();
         let is_connected = leader.is_some_and(|node| connectivity.connected_at(node).is_some());
+        let (voters, reached) = (group.expected_voters(), connectivity.reached_peers());
+        let responds = |voter: &&NodeId| **voter == group.node() || reached.contains(voter);
         Evidence {
+            voters: voters.len(),
+            responding: voters.iter().filter(responds).count(),
             gate: group.gate(WriteKind::Reclaim),
             follows: is_connected && connectivity.active_leader().is_some(),
             has_new_leader: led_since > arrived,
         }
+    }
+
+    /// Counts the nodes, if too few of them respond. A master is the only voter of its group.
+    fn lost_majority(&self) -> Option<String> {
+        let Evidence {
+            voters, responding, ..
+        } = *self;
+        let needed = voters / 2 + 1;
+        let verb = if responding == 1 {
+            "responds"
+        } else {
+            "respond"
+        };
+        let is_lost = voters > 1 && responding < needed && !self.follows;
+        is_lost
+            .then(|| format!("only {responding} of {voters} nodes {verb}, and {needed} are needed"))
     }
 
     /// Describes why the group could not take a write, unless the only reason is load.
@@ -75,10 +98,16 @@ pub(super) fn of_missing_state(group: &Group, refusal: Refusal) -> Refusal {
 /// Adds the cause to a refusal for load, or to an unknown result. Other refusals already name their
 /// cause. An unknown result stays unknown.
 fn with_cause(refusal: Refusal, evidence: &Evidence) -> Refusal {
+    let count = evidence.lost_majority();
     match (refusal, evidence.shortage()) {
-        (Refusal::Busy(what), Some(cause)) => Refusal::NoQuorum(format!("{cause}, and {what}")),
+        // The count explains more than the symptom that this request has met.
+        (Refusal::Busy(what), Some(cause)) => {
+            Refusal::NoQuorum(count.unwrap_or(format!("{cause}, and {what}")))
+        }
+        (Refusal::NoQuorum(why), _) => Refusal::NoQuorum(count.unwrap_or(why)),
         (Refusal::Unknown(what), Some(cause)) => {
-            Refusal::Unknown(format!("in-sync replicas not enough: {cause}, and {what}"))
+            let cause = count.unwrap_or(cause);
+            Refusal::Unknown(format!("in-sync replicas not enough: {cause}; {what}"))
         }
         (Refusal::Unknown(what), None) => Refusal::Unknown(format!(
             "{what}; a majority responds, but the leader, the disks or the links are too slow"
@@ -90,6 +119,28 @@ fn with_cause(refusal: Refusal, evidence: &Evidence) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_counts_the_nodes_only_if_too_few_respond() {
+        for (voters, responding, follows, expected) in [
+            (3, 1, false, "only 1 of 3 nodes responds, and 2 are needed"),
+            (5, 2, false, "only 2 of 5 nodes respond, and 3 are needed"),
+            (5, 2, true, "why"),
+            (3, 2, false, "why"),
+            (1, 0, false, "why"),
+        ] {
+            let gate = Err(LogRefusal::NotLeader { leader: None });
+            let evidence = Evidence {
+                gate,
+                follows,
+                has_new_leader: false,
+                voters,
+                responding,
+            };
+            let refusal = with_cause(Refusal::NoQuorum("why".into()), &evidence);
+            assert_eq!(refusal, Refusal::NoQuorum(expected.into()));
+        }
+    }
 
     #[test]
     fn a_timeout_needs_evidence_to_become_a_lack_of_replicas() {
@@ -124,6 +175,8 @@ mod tests {
                 gate,
                 follows,
                 has_new_leader,
+                voters: 3,
+                responding: 2,
             };
             match (with_cause(Refusal::Busy("late".into()), &evidence), cause) {
                 (Refusal::Busy(why), None) => assert_eq!(why, "late"),

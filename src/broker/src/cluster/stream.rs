@@ -591,7 +591,9 @@ impl Stream {
 
     fn respond(&self, write: OpenWrite, outcome: Outcome) {
         let outcome = match outcome {
-            Err(busy @ Refusal::Busy(_)) => Err((self.diagnose)(busy, write.request.arrived)),
+            Err(vague @ (Refusal::Busy(_) | Refusal::NoQuorum(_))) => {
+                Err((self.diagnose)(vague, write.request.arrived))
+            }
             // The refusal of another write can become the response to a peer.
             Err(full @ (Refusal::DiskFull { .. } | Refusal::ReplicasFull))
                 if matches!(write.request.body, ClientRequest::Send(_)) =>
