@@ -21,6 +21,8 @@ enum Kind {
     /// The command has failed, because the user lacks a right.
     Denied,
     Failed,
+    /// The command has failed before its first request, because it has found no broker.
+    NoBroker,
     /// The result is unknown, because a broker group could not respond.
     Unknown,
     /// A broker group has definitely not made a change, but may accept it later.
@@ -38,6 +40,22 @@ impl CliError {
     /// Wraps an error whose text already states the cause and the action.
     pub(super) fn of(error: impl std::error::Error) -> CliError {
         CliError::new(error.to_string())
+    }
+
+    /// Creates the error of a command that has found no broker.
+    pub(super) fn not_found(text: String) -> CliError {
+        CliError {
+            text,
+            kind: Kind::NoBroker,
+        }
+    }
+
+    /// Makes the result unknown if no broker was found, for a command that reports their state.
+    pub(super) fn of_state(self) -> CliError {
+        match self.kind {
+            Kind::NoBroker => self.into_unknown(),
+            _ => self,
+        }
     }
 
     /// Creates the error of a request for which the user lacks a right.

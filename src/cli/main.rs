@@ -223,7 +223,8 @@ struct DataDirArgs {
 impl Cli {
     /// Parses the arguments of this process. Exits after a usage error or a help page.
     pub fn of_process() -> Cli {
-        let matches = manual::grouped_by_task(Cli::command()).get_matches();
+        let matches = manual::grouped_by_task(Cli::command()).try_get_matches();
+        let matches = matches.unwrap_or_else(|error| manual::with_synonym(error).exit());
         Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 

@@ -32,8 +32,16 @@ use super::logging;
 pub(super) struct ServeArgs {
     /// RocketMQ configuration file (key=value); see conf/ for examples. Variables such as
     /// QUORUMLOG_LISTEN_PORT override its keys
-    #[arg(short = 'c', long = "config", value_name = "FILE")]
-    config: PathBuf,
+    #[arg(
+        short = 'c',
+        long = "config",
+        value_name = "FILE",
+        required_unless_present = "file"
+    )]
+    config: Option<PathBuf>,
+    /// The same file, without the option
+    #[arg(conflicts_with = "config")]
+    file: Option<PathBuf>,
     /// Name servers to register with; overrides the key namesrvAddr
     #[arg(
         short = 'n',
@@ -75,7 +83,8 @@ fn load(args: &ServeArgs) -> Result<Config, CliError> {
     let overrides: String = name_servers
         .map(|list| format!("namesrvAddr={list}"))
         .collect();
-    Config::load(&args.config, &overrides, &owner_of).map_err(CliError::of)
+    let file = args.config.iter().chain(&args.file).next();
+    Config::load(file.expect("clap requires a file"), &overrides, &owner_of).map_err(CliError::of)
 }
 
 /// Applies the file again at each signal. It runs on the main thread, so it blocks no worker.

@@ -56,10 +56,9 @@ reasons! {
     majority_lost(reachable, voters, needed) =
         "the majority is lost ({reachable} of {voters} nodes, {needed} are needed)";
     await_majority() =
-        "Writes resume automatically when a majority is reachable again. If a node logs an \
-         input/output error, stop it, unmount its file system and mount it again. Only if the \
-         data of a majority is permanently lost, run `quorumlog recover` on a surviving node: it \
-         loses the messages that this node lacks.";
+        "Start the nodes that are down. Writes resume automatically when a majority is reachable \
+         again. If a node logs an input/output error, stop it, unmount its file system and mount \
+         it again. If a node cannot start, see docs/guides/runbooks.md.";
     majority_empty(nodes) = "{nodes} have lost their data, and are a majority";
     recover_survivor() =
         "Waiting does not help. If their volumes or disks still exist, attach them again. \
@@ -73,8 +72,7 @@ reasons! {
     election_obstacle(node, detail) = "{node} {detail}";
     await_election() =
         "An election takes about a second. If this persists, see \
-         docs/guides/failover.md#conditions-for-a-leader. Only if the data of a majority is \
-         permanently lost, see `quorumlog recover`.";
+         docs/guides/failover.md#conditions-for-a-leader.";
     leader_changing(title) = "the {title} is changing";
     read_only() = "brokerPermission does not allow writes (see `quorumlog broker-group resume`)";
     too_few_replicas(detail) = "{detail}";

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
@@ -46,6 +47,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which the command retries while no node responds, as during a failover.
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which the command says what it waits for.
+const EXPLAINED_AFTER: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The output of `query`.
@@ -58,12 +61,19 @@ struct QueryOutput<'a> {
 }
 
 pub(crate) fn run(args: &QueryArgs) -> CliResult {
+    let (searching, ended) = mpsc::channel::<()>();
+    std::thread::spawn(move || {
+        if ended.recv_timeout(EXPLAINED_AFTER) == Err(RecvTimeoutError::Timeout) {
+            eprintln!("waiting up to 15 s: only a group with a majority can say \"not stored\"");
+        }
+    });
     let started = Instant::now();
     let mut search = search(args);
     while search.found.is_empty() && search.can_retry && started.elapsed() <= FIND_TIMEOUT {
         std::thread::sleep(RETRY_INTERVAL);
         search = self::search(args);
     }
+    drop(searching);
     let (result, status) = match (search.found.is_empty(), search.unknown.is_empty()) {
         (false, _) => ("stored", 0),
         (true, true) => ("not stored", NOT_STORED),

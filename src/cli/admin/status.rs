@@ -24,9 +24,9 @@ use self::json::{GroupFields, NodeFields, StatusRow};
 use self::nodes::{NodeStatus, TIMEOUT, best_informed, missing_witnesses, reports};
 use self::text::render;
 use super::output;
-use crate::CliResult;
 use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently, connector};
 use crate::error::UNKNOWN;
+use crate::{CliError, CliResult};
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -212,7 +212,8 @@ impl GroupStatus {
 }
 
 pub(crate) fn run(args: &StatusArgs) -> CliResult {
-    let groups = concurrently(&args.servers.groups(TIMEOUT)?, GroupStatus::fetch);
+    let groups = args.servers.groups(TIMEOUT).map_err(CliError::of_state)?;
+    let groups = concurrently(&groups, GroupStatus::fetch);
     let informed = groups
         .iter()
         .filter_map(|group| Some((&*group.name, best_informed(&group.nodes)?.0)));

@@ -6,13 +6,15 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Command;
+use clap::error::{ContextKind, ContextValue};
 use clap_complete::Shell;
 
 use crate::{CliError, CliResult};
 
 /// The headings of the first help page, and the commands under each heading.
 const TASKS: &[(&str, &str)] = &[
-    ("Run", "cluster init apply serve namesrv guard config"),
+    ("Try it", "cluster drill bench"),
+    ("Run", "init apply serve namesrv config"),
     (
         "Work with messages",
         "send read query dead-letter transaction",
@@ -21,7 +23,7 @@ const TASKS: &[(&str, &str)] = &[
         "Manage topics and consumers",
         "topic group clients retention",
     ),
-    ("Check and diagnose", "status doctor log bundle"),
+    ("Check and diagnose", "status doctor log bundle guard"),
     (
         "Maintain nodes",
         "leader maintenance upgrade promote voter replica broker-group",
@@ -31,9 +33,35 @@ const TASKS: &[(&str, &str)] = &[
         "backup restore recover fence import migrate",
     ),
     ("Secure", "secure secret user acl"),
-    ("Measure", "bench drill"),
     ("Set up the shell", "man completions"),
 ];
+
+/// Words that users of RocketMQ try, and the commands that they mean.
+const SYNONYMS: &[(&str, &str)] = &[
+    ("mqbroker", "serve"),
+    ("broker", "serve"),
+    ("start", "serve"),
+    ("mqnamesrv", "namesrv"),
+    ("produce", "send"),
+    ("consume", "read"),
+    ("failover", "drill leader-kill"),
+];
+
+/// Replaces the tip for an unknown command by its synonym, because clap compares only the spelling.
+pub(crate) fn with_synonym(mut error: clap::Error) -> clap::Error {
+    let word = error
+        .get(ContextKind::InvalidSubcommand)
+        .map(ToString::to_string);
+    if let Some((_, command)) = SYNONYMS
+        .iter()
+        .find(|(synonym, _)| word.as_deref() == Some(synonym))
+    {
+        let tip = format!("try `quorumlog {command}`").into();
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
+    }
+    error
+}
 
 /// Lists the subcommands in the help of `root` by task. clap has only one heading for them.
 pub(crate) fn grouped_by_task(root: Command) -> Command {
@@ -85,6 +113,25 @@ mod tests {
 
     use super::*;
     use crate::Cli;
+
+    #[test]
+    fn a_synonym_replaces_the_tip_by_spelling() {
+        for (words, right, wrong) in [
+            ("mqbroker", "`quorumlog serve`", "broker-group"),
+            ("produce", "`quorumlog send`", "promote"),
+            (
+                "drill failover",
+                "`quorumlog drill leader-kill`",
+                "handover",
+            ),
+            ("statsu", "'status'", "try `"),
+        ] {
+            let words = ["quorumlog"].into_iter().chain(words.split(' '));
+            let error = Cli::command().try_get_matches_from(words).unwrap_err();
+            let text = with_synonym(error).to_string();
+            assert!(text.contains(right) && !text.contains(wrong), "{text}");
+        }
+    }
 
     #[test]
     fn the_first_help_page_lists_each_command_once_in_short_sections() {

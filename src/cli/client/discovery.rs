@@ -15,6 +15,10 @@ use crate::CliError;
 /// The time to wait for the other name servers after the first name server has listed a group.
 const GRACE: Duration = Duration::from_millis(300);
 
+/// The name servers of a larger `quorumlog cluster`, which can outlive those of [`NAMESRV`].
+const FURTHER_NAMESRV: &str = "127.0.0.1:9879;127.0.0.1:9880;127.0.0.1:9881;127.0.0.1:9882;\
+                               127.0.0.1:9883;127.0.0.1:9884;127.0.0.1:9885";
+
 /// The options that select the brokers to which a command connects.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ServerArgs {
@@ -78,7 +82,14 @@ impl ServerArgs {
                 ..BrokerGroup::default()
             }]);
         }
-        let all = self.ask_name_servers(timeout)?;
+        let all =
+            self.ask_name_servers(timeout)
+                .or_else(|error| match self.namesrv == NAMESRV {
+                    true => ServerArgs::all_of(FURTHER_NAMESRV)
+                        .ask_name_servers(timeout)
+                        .or(Err(error)),
+                    false => Err(error),
+                })?;
         let allows =
             |wanted: &Option<String>, name| wanted.as_ref().is_none_or(|only| only == name);
         let selected = all.iter().filter(|group| {
@@ -152,6 +163,16 @@ impl ServerArgs {
         if let Some(error) = handshake.filter(|_| !any_responded) {
             return CliError::new(format!("{}. {TLS_HINT}", error.source));
         }
+        let has_port = |address: &&str| {
+            address
+                .rsplit_once(':')
+                .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+        };
+        if let Some(host) = split_addresses(&self.namesrv).find(|address| !has_port(address)) {
+            return CliError::new(format!(
+                "the name server {host} has no valid port. Use HOST:PORT, where the usual port is 9876"
+            ));
+        }
         // A name server that runs explains more than a name server that is down.
         let has_connected =
             |error: &&RequestError| !matches!(error.source, ClientError::Connect { .. });
@@ -171,7 +192,7 @@ impl ServerArgs {
         } else {
             "Start the nodes, or check the addresses and the firewall"
         };
-        CliError::new(format!(
+        CliError::not_found(format!(
             "cannot find a broker through the name servers {} ({why}). {advice}. If the cluster \
              needs TLS, pass --client-config",
             self.namesrv
@@ -240,6 +261,7 @@ mod tests {
             (NAMESRV, vec![down()], true, "A new group"),
             ("h:1", vec![closed()], false, "A new group"),
             ("h:1", vec![down()], false, "Start the nodes"),
+            ("h", vec![down()], false, "HOST:PORT"),
         ] {
             let error = ServerArgs::all_of(namesrv).no_group_found(&errors, any_responded);
             let text = error.to_string();

@@ -35,11 +35,9 @@ pub(super) fn check(
     }
     for (names, reason, fix) in keys::UNSUPPORTED {
         for key in *names {
-            match source.boolean(key)? {
-                Some(true) => return Err(source.error(key, &format!("{key}=true: {reason}"), fix)),
-                Some(false) => warnings
-                    .push(source.warn(key, "has no effect: this feature is always disabled")),
-                None => {}
+            // `false` asks for what a node always does, so it needs no warning.
+            if source.boolean(key)? == Some(true) {
+                return Err(source.error(key, &format!("{key}=true: {reason}"), fix));
             }
         }
     }

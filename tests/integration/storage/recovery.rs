@@ -237,9 +237,9 @@ async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
     cluster.kill(&[emptied, old]);
     wipe(&cluster, emptied);
     let address = cluster.address(survivor).to_string();
-    until("status names the command", async || {
+    until("status names the runbooks", async || {
         let status = quorumlog(&[&"status", &"--broker", &address]);
-        status.is_err_and(|text| text.contains("permanently lost, run `quorumlog recover`"))
+        status.is_err_and(|text| text.contains("cannot start, see docs/guides/runbooks.md"))
     })
     .await;
     assert_refused(recover(&cluster[old].file), "running and has data");

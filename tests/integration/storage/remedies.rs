@@ -84,10 +84,7 @@ async fn a_majority_with_unreadable_segments_gets_the_harmless_remedy_first() {
     let is_advised = async || cluster[1].log().contains(SALVAGE);
     until("the node names the remedies", is_advised).await;
     let health = group_report_of(&cluster.connect(0).await).await.health;
-    for (text, harmful) in [
-        (cluster[1].log(), RESYNC),
-        (health.advice, "`quorumlog recover`"),
-    ] {
+    for (text, harmful) in [(cluster[1].log(), RESYNC), (health.advice, "runbooks.md")] {
         let (before, _) = text.split_once(harmful).expect(&text);
         assert!(before.contains("mount it again"), "{text}");
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use indicatif::HumanBytes;
 use quorumlog_client::status::{Member, NodeReport, Replica};
 
 use super::nodes::{
@@ -209,7 +210,7 @@ fn row(address: &str, own: &NodeReport, leader: Option<&NodeReport>) -> Vec<Stri
         .chain(term)
         .chain(indexes.map(|index| index.map_or("-".to_string(), |index| index.to_string())))
         .chain([own.end_position.to_string()])
-        .chain(lag.map(|lag| format!("{lag} B")))
+        .chain(lag.map(|lag| HumanBytes(lag).to_string()))
         .collect()
 }
 

@@ -117,6 +117,7 @@ function deadLetters({ dead_letters, dead_letter_groups }, members) {
 function outages(known) {
   if (!known) return note(t("Unknown: this node has not seen the group accept writes."));
   const { total_ms, last_ms, current_ms } = known;
+  if (total_ms + current_ms === 0) return note(t("No outage so far."));
   const length = ms => (ms < 120e3 ? t("{0} s", (ms / 1000).toFixed(1)) : span(ms));
   return h("p", t("{0} in total, ", h("b", length(total_ms + current_ms))),
     current_ms > 0 ? h("b.bad.toned", t("{0} in the current outage", length(current_ms)))

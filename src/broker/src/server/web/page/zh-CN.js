@@ -188,6 +188,7 @@ export default {
   "{0} older": "更早的 {0} 条",
   "{0} s": "{0} 秒",
   "{0} in total, ": "累计 {0}，",
+  "No outage so far.": "至今没有中断。",
   "{0} in the current outage": "本次中断已持续 {0}",
   "{0} in the latest outage": "最近一次中断 {0}",
   "{0} started": "{0} 已启动",
