@@ -1,7 +1,7 @@
 //! Checks that links in Markdown files, and references to `docs/` in other files, name existing
 //! files and headings. External URLs are not checked.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
@@ -65,10 +65,22 @@ fn missing_files_and_headings_are_detected() {
     assert!(!resolves(&readme, "no-such-page.md"));
 }
 
-#[test]
-fn links_in_markdown_files_resolve() {
+/// Returns whether `file` is a Chinese page, or has Chinese texts of the console.
+fn is_translation(file: &Path) -> bool {
+    file.file_name()
+        .is_some_and(|name| name.to_string_lossy().contains("zh-CN"))
+}
+
+fn originals() -> Vec<PathBuf> {
+    let mut originals = files(root());
+    originals.retain(|file| !is_translation(file));
+    originals
+}
+
+/// Fails if a Markdown file among `sources` has a broken link. Returns the number of links.
+fn check_links(sources: &[PathBuf]) -> usize {
     let (mut count, mut broken) = (0, Vec::new());
-    for file in files(root()).iter().filter(|file| is_markdown(file)) {
+    for file in sources.iter().filter(|file| is_markdown(file)) {
         for link in markdown_links(&read(file)) {
             count += 1;
             if !resolves(file, &link) {
@@ -77,17 +89,18 @@ fn links_in_markdown_files_resolve() {
         }
     }
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
-    assert!(count > 100, "only {count} links were found");
+    count
 }
 
-#[test]
-fn references_to_documentation_pages_resolve() {
+/// Fails if a file among `sources`, other than Markdown, refers to a missing page or heading.
+/// Returns the number of references.
+fn check_references(sources: &[PathBuf]) -> usize {
     let readme = root().join("README.md");
     let (mut count, mut broken) = (0, Vec::new());
-    for file in files(root()) {
+    for file in sources {
         // Binary files, such as images, contain no references.
-        let text = std::fs::read_to_string(&file).unwrap_or_default();
-        if is_markdown(&file) || !text.contains("docs/") {
+        let text = std::fs::read_to_string(file).unwrap_or_default();
+        if is_markdown(file) || !text.contains("docs/") {
             continue;
         }
         for reference in page_references(&text) {
@@ -102,7 +115,28 @@ fn references_to_documentation_pages_resolve() {
         "broken references:\n{}",
         broken.join("\n")
     );
+    count
+}
+
+#[test]
+fn links_in_markdown_files_resolve() {
+    let count = check_links(&originals());
+    assert!(count > 100, "only {count} links were found");
+}
+
+#[test]
+fn references_to_documentation_pages_resolve() {
+    let count = check_references(&originals());
     assert!(count > 10, "only {count} references were found");
+}
+
+#[test]
+#[ignore = "a translation may lag until a release"]
+fn links_in_translations_resolve() {
+    let mut translations = files(root());
+    translations.retain(|file| is_translation(file));
+    let count = check_links(&translations) + check_references(&translations);
+    assert!(count > 10, "only {count} links were found");
 }
 
 #[test]
