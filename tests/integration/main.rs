@@ -3,8 +3,8 @@
 //! Most tests start a group of brokers of their own. Tests marked `#[apply(simulated)]` run the
 //! brokers on virtual time, and the others start real processes.
 //!
-//! Tests marked `#[ignore]` are slow or need more than Rust. `.ci/suites.tsv` states when CI runs
-//! them. To run some by hand:
+//! Tests marked `#[ignore]` are slow, need more than Rust, or check translations. `.ci/suites.tsv`
+//! states when CI runs them. To run some by hand:
 //!
 //! ```text
 //! cargo test --test integration runbooks:: -- --ignored
