@@ -119,7 +119,7 @@ impl Node {
             ..StartOptions::default()
         };
         let running = node::start(config, env, options).await.unwrap();
-        let mut view = running.router().node.cluster.group.view();
+        let mut view = running.router().node.routing.group.view();
         let _ = timeout(Duration::from_secs(2), view.wait_for(|view| view.ready)).await;
         let subject = Subject {
             broker: "b".into(),

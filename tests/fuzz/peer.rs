@@ -54,7 +54,7 @@ pub fn run(data: &[u8]) {
 }
 
 fn hello(node: &Node) -> Vec<u8> {
-    let group = &node.running.router().node.cluster.group;
+    let group = &node.running.router().node.routing.group;
     let hello = Hello {
         version: peer_handshake::VERSION,
         group: &group.name(),

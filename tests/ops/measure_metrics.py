@@ -18,7 +18,7 @@ from harness.waiting import repeating, wait_for
 
 SECONDS = 15
 OF_METRICS = re.compile(
-    r"quorumlog_broker::(cluster::stats|server::web|handlers::status)|prometheus::|hyper(_util)?::"
+    r"quorumlog_broker::(routing::stats|server::web|handlers::status)|prometheus::|hyper(_util)?::"
 )
 
 

@@ -30,7 +30,7 @@ pub enum Refusal {
         message: String,
     },
     /// No majority, or fewer replicas than the acknowledgement policy requires, is available. A
-    /// timeout alone does not show that: see `cluster::diagnosis`.
+    /// timeout alone does not show that: see `routing::diagnosis`.
     #[error("{0}")]
     NoQuorum(String),
     /// This node is not the leader. A retry at another node, or later, can succeed.

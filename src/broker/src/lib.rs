@@ -7,7 +7,7 @@
 //! import     reads RocketMQ's store files and metadata, and writes a new data directory
 //! server     transports and listeners: remoting, gRPC and the web page
 //! handlers   request handlers and background tasks
-//! cluster    request routing, forwarding, proposing and the acknowledgement policy
+//! routing    request routing, forwarding, proposing and the acknowledgement policy
 //! ```
 //!
 //! [`node::RunningNode`] is the entry point. `docs/internals/architecture.md` lists the other crates.
@@ -15,8 +15,8 @@
 #![warn(missing_docs, clippy::missing_errors_doc)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-mod cluster;
 pub mod handlers;
 pub mod import;
 pub mod node;
+mod routing;
 pub mod server;

@@ -1,4 +1,4 @@
-//! The replicated part of the group's two clocks. `cluster::clock` describes how they advance.
+//! The replicated part of the group's two clocks. `routing::clock` describes how they advance.
 
 use serde::{Deserialize, Serialize};
 

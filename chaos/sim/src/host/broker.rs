@@ -35,7 +35,7 @@ impl NodeHandles {
     /// Takes the handles of a node that has just started.
     pub async fn of(node: &RunningNode) -> NodeHandles {
         let node = &node.router().node;
-        let cluster = &node.cluster;
+        let cluster = &node.routing;
         NodeHandles {
             node: node.clone(),
             boot: cluster.group.status().await,

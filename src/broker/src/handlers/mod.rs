@@ -3,7 +3,7 @@
 //! Each folder except `context` is a feature, with its own state, endpoints and tasks.
 //!
 //! Each file holds a family of related handlers and their rows of the endpoint table. A handler
-//! validates a request and returns a response or a write. The `cluster` module chooses the node
+//! validates a request and returns a response or a write. The `routing` module chooses the node
 //! that runs the handler and replicates the write. The `server` module owns the sockets.
 
 mod admin;
@@ -36,10 +36,10 @@ use self::context::long_poll::LongPolls;
 pub(crate) use self::context::system_properties::{check_reserve, missing_feature};
 use self::naming::NameServer;
 pub use self::node::Node;
-use crate::cluster::endpoint::{Endpoint, Endpoints};
-use crate::cluster::request::Request;
-use crate::cluster::router::{Observers, PollClaim, Router};
-use crate::cluster::{Cluster, availability, timekeeping};
+use crate::routing::endpoint::{Endpoint, Endpoints};
+use crate::routing::request::Request;
+use crate::routing::router::{Observers, PollClaim, Router};
+use crate::routing::{Routing, availability, timekeeping};
 
 /// Returns the table of all endpoints that a node serves.
 pub(crate) fn endpoints() -> Endpoints<Node> {
@@ -108,17 +108,17 @@ pub(crate) fn start(
         let view = view.borrow();
         view.ready && view.leader == Some(view.node)
     });
-    let cluster = Cluster::new(&config, group, store, tasks);
-    tasks.spawn("keep time", timekeeping::run(cluster.clone()));
-    let downtime = availability::run(cluster.clone(), config.dir.clone());
+    let routing = Routing::new(&config, group, store, tasks);
+    tasks.spawn("keep time", timekeeping::run(routing.clone()));
+    let downtime = availability::run(routing.clone(), config.dir.clone());
     tasks.spawn_finite("measure downtime", downtime);
-    let context = Arc::new(Context::new(config, cluster.clone(), long_polls));
+    let context = Arc::new(Context::new(config, routing.clone(), long_polls));
     let traffic = context.traffic.clone();
     let served_bytes = move || traffic.served_total().bytes;
-    cluster.group.count_served_bytes(Box::new(served_bytes));
+    routing.group.count_served_bytes(Box::new(served_bytes));
     let router = Router::start(
         Arc::new(Node::new(context)),
-        cluster,
+        routing,
         endpoints(),
         Observers {
             admitted: |node, request| {

@@ -19,9 +19,9 @@ use quorumlog_runtime::env::{Env, Net, PeerListener, PeerStream, SERVED_ELSEWHER
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::oneshot;
 
-use crate::cluster::router::Router;
 use crate::handlers::Node;
 use crate::handlers::status::witness::Witness;
+use crate::routing::router::Router;
 use crate::server::remoting::{Arrival, FrameOrigin, dispatch};
 use crate::server::witness::describe_controller;
 

@@ -15,9 +15,9 @@ use quorumlog_runtime::tasks::Tasks;
 use tokio::sync::watch;
 
 use super::error::StartError;
-use crate::cluster::router::Router;
 use crate::handlers::Node;
 use crate::handlers::status::witness::Witness;
+use crate::routing::router::Router;
 use crate::server::gateway::Gateway;
 use crate::server::grpc;
 use crate::server::listener::{self, BoundPort, ListenError};
@@ -141,7 +141,7 @@ impl BoundPorts {
         if let Some(site) = self.site {
             site.attach(&router.node);
         }
-        let (node, limits) = (&router.node, router.node.cluster.limits.clone());
+        let (node, limits) = (&router.node, router.node.routing.limits.clone());
         let gateway = Arc::new(Gateway::of_node(node.loaded.subscribe(), limits, self.tls));
         let supervise = |name, port: BoxFuture<'static, ()>| {
             let (open, node) = (open.subscribe(), node.clone());
@@ -149,7 +149,7 @@ impl BoundPorts {
                 port.await;
                 drop(open);
                 // Only during a shutdown is the end of a port not fatal.
-                if node.cluster.is_stopping() {
+                if node.routing.is_stopping() {
                     std::future::pending().await
                 }
             });
@@ -167,7 +167,7 @@ impl BoundPorts {
         }
         // RocketMQ's VIP channel is the port two below a broker port. Few clients use it, so the
         // node runs without it if that port is taken.
-        let (config, ports) = (&node.config, &*node.cluster.group.env().ports);
+        let (config, ports) = (&node.config, &*node.routing.group.env().ports);
         for (key, port, kind) in client_ports(config) {
             let wanted = config.vip_channel && kind != Listener::NameServer;
             let Some(port) = port.checked_sub(2).filter(|_| wanted) else {

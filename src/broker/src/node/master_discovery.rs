@@ -110,7 +110,7 @@ pub(super) async fn confirm_first_start(
 /// Passes a lookup to Raft every second. Introduces this node to each new master, and again while
 /// the master does not reach it. Runs until it is cancelled.
 pub(super) async fn run(node: Arc<Node>) {
-    let (config, group) = (&node.config, &node.cluster.group);
+    let (config, group) = (&node.config, &node.routing.group);
     let mut discovery = Discovery::new(config, group.env());
     let mut introduced_in = None;
     loop {
@@ -162,7 +162,7 @@ fn has_master(group: &Group) -> bool {
 
 /// Returns the client addresses of the members that this node is connected to.
 fn connected_members(node: &Node) -> BTreeSet<String> {
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     let unreachable = group.disconnected_peers();
     let members = group.view().borrow().members.clone();
     let mut nodes = node.store.nodes();

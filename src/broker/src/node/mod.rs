@@ -49,11 +49,11 @@ pub use self::error::{ReloadError, StartError};
 use self::listeners::BoundPorts;
 use self::raft_config::raft_config;
 use self::role::RoleFiles;
-use crate::cluster::router::Router;
-use crate::cluster::router::peer_slot::PeerSlot;
 use crate::handlers::Node;
 use crate::handlers::context::long_poll::LongPolls;
 use crate::handlers::status::witness::{Witness, WitnessSlot};
+use crate::routing::router::Router;
+use crate::routing::router::peer_slot::PeerSlot;
 
 /// Time limit of [`RunningNode::shutdown`].
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -325,7 +325,7 @@ impl RunningNode {
     /// Returns the node's Raft group.
     pub fn group(&self) -> &Group {
         match &self.service {
-            Service::Broker(router) => &router.node.cluster.group,
+            Service::Broker(router) => &router.node.routing.group,
             Service::Witness(witness) => &witness.group,
         }
     }
@@ -388,7 +388,7 @@ impl RunningNode {
         let steps = async {
             self.group().transfer().await;
             if let Service::Broker(router) = &self.service {
-                router.node.cluster.stop_serving();
+                router.node.routing.stop_serving();
             }
             let _ = timeout(DRAIN_TIMEOUT, self.open_ports.closed()).await;
             self.group().shutdown().await;

@@ -16,13 +16,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::lookup::version_request;
-use crate::cluster::wait_for_change;
 use crate::handlers::Node;
 use crate::handlers::naming::{
     ALL_TOPICS, BrokerName, CLAIM, CLAIM_INTERVAL, CONFLICT, GROUP_ADDRESS, IS_QUORUMLOG, LISTED,
     LOST_MAJORITY, MEMBERSHIP, NameClaim, Registration, ServerKind, TOPICS_BEFORE, TOPICS_FROM,
     registration,
 };
+use crate::routing::wait_for_change;
 
 /// Interval at which an unchanged registration is sent again, as in RocketMQ.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -75,7 +75,7 @@ fn start(node: &Arc<Node>, server: &str, tasks: &Spawner) -> watch::Sender<()> {
 
 /// Keeps `name` registered with the name server at `server` until the node stops.
 async fn run(node: Arc<Node>, server: String, name: BrokerName) {
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     let connector = Connector::new(group.env().net.clone(), REQUEST_TIMEOUT);
     let mut logged = None;
     while group.view().borrow().role != Role::Stopped {
@@ -112,7 +112,7 @@ async fn stay_registered(
     name: BrokerName,
     logged: &mut Option<ClientError>,
 ) -> Result<(), ClientError> {
-    let mut view = node.cluster.group.view();
+    let mut view = node.routing.group.view();
     // RocketMQ's name server closes idle connections, so connect only with something to register.
     while registration(node, name, ServerKind::Quorumlog, None).is_none() {
         wait_for_change(&mut view, POLL_INTERVAL).await;
@@ -181,7 +181,7 @@ async fn keep_alive(
     }
     // A name server that lost power has lost this registration without closing the connection.
     // A takeover relies on its list, so a master or slave must notice that within a second.
-    if name == BrokerName::Group && node.cluster.group.standing().is_some() {
+    if name == BrokerName::Group && node.routing.group.standing().is_some() {
         let request = version_request(&node.config, &own.address);
         connection.request(&request).await?;
     }

@@ -16,7 +16,7 @@ use quorumlog_limits::LogRateLimit;
 use quorumlog_protocol::codes::request as code;
 use quorumlog_protocol::frame::Frame;
 
-use crate::cluster::endpoint::authorizer::{Authorizer, Knowledge};
+use crate::routing::endpoint::authorizer::{Authorizer, Knowledge};
 
 /// The largest body that is parsed for a rejected request, whose sender may lack rights.
 const REJECTED_BODY_BYTES_MAX: usize = 4096;

@@ -22,8 +22,8 @@ use super::remoting::client::{Client, ReplySlot};
 use super::remoting::connection::run_connection;
 use super::remoting::read::Handler;
 use super::remoting::{Arrival, claim, dispatch};
-use crate::cluster::router::Router;
 use crate::handlers::{Node, connection_closed};
+use crate::routing::router::Router;
 
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of file descriptors that clients may not use. A quarter of the process limit
@@ -81,7 +81,7 @@ impl Handler for Routed {
     }
 
     fn stopping(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.router.node.cluster.stopping())
+        Box::pin(self.router.node.routing.stopping())
     }
 }
 

@@ -19,11 +19,11 @@ use super::gateway::Gateway;
 use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::{Arrival, Encoder, FrameOrigin, read};
-use crate::cluster::endpoint::authorizer::Authorizer;
-use crate::cluster::endpoint::{Audience, Endpoints, Handler, Prepared};
-use crate::cluster::request::Request;
-use crate::cluster::router::pauses::Pauses;
 use crate::handlers::naming::{NameServer, Standalone, common_endpoints, expire_brokers};
+use crate::routing::endpoint::authorizer::Authorizer;
+use crate::routing::endpoint::{Audience, Endpoints, Handler, Prepared};
+use crate::routing::request::Request;
+use crate::routing::router::pauses::Pauses;
 
 /// The state and the request table of a name server.
 pub struct Service {

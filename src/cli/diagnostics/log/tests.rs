@@ -39,7 +39,7 @@ async fn written_log(dir: &Path) {
         ..Env::real()
     };
     let running = node::start(config, env, options).await.unwrap();
-    let cluster = &running.router().node.cluster;
+    let cluster = &running.router().node.routing;
     let mut view = cluster.group.view();
     let leads = view.wait_for(|view| view.ready && view.leader == Some(1));
     let leads = tokio::time::timeout(Duration::from_secs(20), leads);

@@ -1,5 +1,5 @@
 //! Sessions, which apply each write of a node at most once and in order, although the log can
-//! contain several copies of it. `cluster::stream` describes the sending side.
+//! contain several copies of it. `routing::stream` describes the sending side.
 //!
 //! Each process opens a session for its node, and gives each write a [`WriteId`]. Before apply
 //! looks at a numbered operation, it takes the first row of this table that matches:

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 
 use super::Admin;
 use super::query_message::message_at;
-use crate::cluster::endpoint::{Endpoint, admin};
-use crate::cluster::request::Request;
 use crate::handlers::clients::registry;
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::routing::endpoint::{Endpoint, admin};
+use crate::routing::request::Request;
 
 /// Timeout for a consumer's response to an admin request, as in RocketMQ.
 const CONSUMER_TIMEOUT: Duration = Duration::from_secs(10);

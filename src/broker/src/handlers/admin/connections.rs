@@ -13,10 +13,10 @@ use quorumlog_protocol::header::language_name;
 use serde_json::{Value, json};
 
 use super::Admin;
-use crate::cluster::endpoint::{Endpoint, admin};
-use crate::cluster::request::Request;
 use crate::handlers::clients::registry::Connected;
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::routing::endpoint::{Endpoint, admin};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(GET_CONSUMER_CONNECTION_LIST => read consumers,

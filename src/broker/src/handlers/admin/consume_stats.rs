@@ -22,10 +22,10 @@ use tokio::sync::MutexGuard;
 
 use super::Admin;
 use super::rates::{own_rate, served_by_others};
-use crate::cluster::endpoint::{Endpoint, admin};
-use crate::cluster::request::Request;
 use crate::handlers::context::errors::{truncate_for_remark, unreadable};
 use crate::handlers::context::traffic::RateKey;
+use crate::routing::endpoint::{Endpoint, admin};
+use crate::routing::request::Request;
 
 /// The time limit of a request for consumption statistics. The limit is long because one message
 /// per queue is read for its timestamp. `mqadmin` times out after 20 s.

@@ -19,8 +19,8 @@ use quorumlog_raft::{Level, LevelError, NodeId, NodeName, epoch_of};
 
 use super::Admin;
 use super::ha::addresses;
-use crate::cluster::endpoint::{Endpoint, admin};
-use crate::cluster::request::Request;
+use crate::routing::endpoint::{Endpoint, admin};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(SET_VOTER => action set_voter, Admin(update_cluster)),
@@ -48,13 +48,13 @@ fn rocketmq_epoch(term: u64, master_slave: bool) -> i32 {
 }
 
 fn current_epoch(node: &Admin) -> i32 {
-    let term = node.cluster.group.view().borrow().term;
+    let term = node.routing.group.view().borrow().term;
     rocketmq_epoch(term, node.config.is_master_slave())
 }
 
 /// Returns the member that has this `brokerId`.
 fn node_of(node: &Admin, broker_id: u64) -> Option<NodeId> {
-    let view = node.cluster.group.view().borrow().clone();
+    let view = node.routing.group.view().borrow().clone();
     if !node.config.is_master_slave() {
         // A new member is in the membership before the store has its record.
         return view.members.contains(&broker_id).then_some(broker_id);
@@ -85,7 +85,7 @@ async fn elect(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
             let why = "the successor is in maintenance. Run `quorumlog maintenance end` first";
             return Err(failed(why.to_string()));
         }
-        let group = &node.cluster.group;
+        let group = &node.routing.group;
         to = group
             .transfer_or_resign(to)
             .await
@@ -125,7 +125,7 @@ async fn set_voter(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
              docs/guides/runbooks.md#grow-a-pair-into-a-group)",
         ));
     }
-    match node.cluster.group.set_voter(id, votes).await {
+    match node.routing.group.set_voter(id, votes).await {
         Ok(voters) => {
             let names = Vec::from_iter(voters.into_iter().map(|id| NodeName(id).to_string()));
             Ok(Reply::new(response::SUCCESS).with_remark(format!("voters: {}", names.join(" "))))
@@ -142,7 +142,7 @@ async fn finalize_upgrade(node: &Admin, request: &Request) -> Result<Reply, Refu
         let why = "the field level must be a format level, such as 2";
         return Err(refuse(response::INVALID_PARAMETER, why));
     };
-    let (group, names) = (&node.cluster.group, &node.cluster.names);
+    let (group, names) = (&node.routing.group, &node.routing.names);
     let Err(error) = group.raise_level(Level(level)).await else {
         return Ok(Reply::new(response::SUCCESS).with("level", group.level()));
     };
@@ -160,7 +160,7 @@ async fn finalize_upgrade(node: &Admin, request: &Request) -> Result<Reply, Refu
 
 /// Lists the terms in this node's log with their position ranges (`mqadmin getBrokerEpoch`).
 async fn epochs(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     let terms = group.terms().await;
     let terms = terms.map_err(|error| refuse(response::SYSTEM_ERROR, error.to_string()))?;
     let master_slave = node.config.is_master_slave();
@@ -201,7 +201,7 @@ async fn remove_slaves(node: &Admin, request: &Request) -> Result<Reply, Refusal
             "no broker to remove is specified: pass the broker ids with -b".to_string(),
         ));
     }
-    let unreachable = node.cluster.group.disconnected_peers();
+    let unreachable = node.routing.group.disconnected_peers();
     for id in ids.split(';').map(str::trim).filter(|id| !id.is_empty()) {
         let known = id.parse().ok().and_then(|id| node_of(node, id));
         let slave = known.ok_or_else(|| invalid(format!("no broker has the id {id}")))?;
@@ -210,7 +210,7 @@ async fn remove_slaves(node: &Admin, request: &Request) -> Result<Reply, Refusal
                 "broker {id} is alive: stop it before you remove it"
             )));
         }
-        let removed = node.cluster.group.remove_learner(slave).await;
+        let removed = node.routing.group.remove_learner(slave).await;
         removed.map_err(|why| invalid(format!("broker {id}: {why}")))?;
     }
     Ok(Reply::new(response::SUCCESS))
@@ -218,7 +218,7 @@ async fn remove_slaves(node: &Admin, request: &Request) -> Result<Reply, Refusal
 
 /// Describes the group as a controller cluster (`mqadmin getControllerMetaData`).
 fn metadata(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
-    let leader = node.cluster.leadership().leader();
+    let leader = node.routing.leadership().leader();
     Ok(controller_metadata(
         &node.live(),
         node.id(),
@@ -270,15 +270,15 @@ fn sync_states(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 }
 
 fn sync_state(node: &Admin) -> SyncState {
-    let group = &node.cluster.group;
-    let in_sync = node.cluster.acks.in_sync();
+    let group = &node.routing.group;
+    let in_sync = node.routing.acks.in_sync();
     let unreachable = group.disconnected_peers();
     let addresses = addresses(node);
     let broker_id = |id: NodeId| {
         if id == node.id() && node.config.is_master_slave() {
             return 0;
         }
-        let announced = node.cluster.names.announced(id);
+        let announced = node.routing.names.announced(id);
         announced.map_or(id, |info| info.broker_id)
     };
     let members = group.view().borrow().members.clone();

@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 
 use super::Admin;
 use super::topics::deletable;
-use crate::cluster::endpoint::{Endpoint, admin};
-use crate::cluster::request::Request;
+use crate::routing::endpoint::{Endpoint, admin};
+use crate::routing::request::Request;
 
 /// The most names in one request. All deletions are submitted together, so that no later request of
 /// the connection overtakes one.
@@ -83,7 +83,7 @@ async fn delete_each(
             )
         };
         let (responder, outcome) = oneshot::channel();
-        node.cluster.submit(single, Box::new(responder));
+        node.routing.submit(single, Box::new(responder));
         outcome
     };
     let stopped = |_| Err(Refusal::Unknown("the node has stopped".into()));

@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 
 use quorumlog_api::{Cause, ClientResponse, Outcome, Refusal, RequestKind};
 use quorumlog_protocol::attributes::Scope;
-use quorumlog_protocol::body::from_json;
 use quorumlog_protocol::body::groups::{GroupSettings, group_table};
-use quorumlog_protocol::body::json;
+use quorumlog_protocol::body::{from_json, json};
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
 use quorumlog_protocol::names;
@@ -23,12 +22,12 @@ use serde_json::json;
 
 use super::Admin;
 use super::topics::requested_page;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
-use crate::cluster::request::Request;
-use crate::cluster::write::Write;
 use crate::handlers::context::attributes::{check_deletion, check_value};
 use crate::handlers::context::errors::truncate_for_remark;
 use crate::handlers::retention::protection;
+use crate::routing::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
+use crate::routing::request::Request;
+use crate::routing::write::Write;
 
 /// Maximum size in bytes of a consumer group's settings as JSON. Every pull copies them.
 const SETTINGS_BYTES_MAX: usize = 4 * 1024;

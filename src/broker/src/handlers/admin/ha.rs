@@ -15,8 +15,8 @@ use quorumlog_raft::log::{base_name, supersedes};
 use quorumlog_raft::{NodeId, Role, candidate_of, is_remote};
 
 use super::Admin;
-use crate::cluster::endpoint::{Endpoint, admin};
-use crate::cluster::request::Request;
+use crate::routing::endpoint::{Endpoint, admin};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(EXCHANGE_BROKER_HA_INFO => read async add_slave, Peer, FreshRead),
@@ -81,8 +81,8 @@ fn new_id(node: &Admin, wants_remote: bool) -> NodeId {
     let announced = node.store.nodes().into_iter().map(|node| node.node);
     let known = announced.filter(|id| is_remote(*id) == wants_remote).max();
     match wants_remote {
-        true => node.cluster.group.new_remote_id(known.unwrap_or_default()),
-        false => node.cluster.group.new_id(known.unwrap_or_default()),
+        true => node.routing.group.new_remote_id(known.unwrap_or_default()),
+        false => node.routing.group.new_id(known.unwrap_or_default()),
     }
 }
 
@@ -91,7 +91,7 @@ fn new_id(node: &Admin, wants_remote: bool) -> NodeId {
 async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let refuse = |remark: String| (response::SYSTEM_ERROR, remark);
     // An empty broker of the original would adopt the copy, and serve it to real clients.
-    if node.cluster.group.is_rehearsal() {
+    if node.routing.group.is_rehearsal() {
         let why = "this broker is a rehearsal, and accepts no replica: check namesrvAddr";
         return Err(refuse(why.to_string()).into());
     }
@@ -116,7 +116,7 @@ async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
         let ours = &node.config.broker_name;
         return Err(refuse(format!("this is the master of {ours}, not of {name}")).into());
     }
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     let known = ext.i64(exchange::SLAVE_NODE)?.map(|id| id.unsigned_abs());
     let mut replaced = Vec::new();
     if known.is_some_and(|slave| is_remote(slave) != remote_of.is_some()) {
@@ -167,7 +167,7 @@ async fn check_returning(
     group: &str,
     address: &str,
 ) -> Result<(), String> {
-    let (own, name) = (&node.config.group, node.cluster.group.name());
+    let (own, name) = (&node.config.group, node.routing.group.name());
     if supersedes(&name, group) {
         return Err(format!(
             "the group was recovered as {name}, and this broker's data directory belongs to the \
@@ -182,7 +182,7 @@ async fn check_returning(
              the only copy of some messages (docs/guides/runbooks.md#resolve-two-different-logs)"
         ));
     }
-    let original = match node.cluster.group.responding_at(slave).await {
+    let original = match node.routing.group.responding_at(slave).await {
         _ if own.peers.contains_key(&slave) => "the master".to_string(),
         _ if slave == 0 || slave != candidate_of(slave) => {
             return Err("slaveNode is invalid".into());
@@ -199,7 +199,7 @@ async fn check_returning(
 /// Returns the slaves that have `broker_id`. Fails if one responds at another address than
 /// `address`, because clients would find only one of the two.
 async fn holders_of(node: &Admin, broker_id: u64, address: &str) -> Result<Vec<NodeId>, String> {
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     let view = group.view().borrow().clone();
     let mut holders = node.store.nodes();
     let is_slave = |id| view.members.contains(&id) && !view.voters.contains(&id);
@@ -219,17 +219,17 @@ async fn holders_of(node: &Admin, broker_id: u64, address: &str) -> Result<Vec<N
 
 /// Returns the client address of each node that has announced one.
 pub(crate) fn addresses(node: &Admin) -> BTreeMap<NodeId, String> {
-    let nodes = node.cluster.names.data_nodes().into_iter();
+    let nodes = node.routing.names.data_nodes().into_iter();
     nodes.map(|node| (node.node, node.address)).collect()
 }
 
 async fn ha_status(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     if request.frame().header.ext.text(IDENTIFY).is_some() {
         return Ok(Reply::new(response::SUCCESS).with_body(json(&group.process())));
     }
     let status = group.status().await;
-    let in_sync = node.cluster.acks.in_sync();
+    let in_sync = node.routing.acks.in_sync();
     let addresses = addresses(node);
     let slaves = status.replicas.iter().map(|replica| {
         let lag = group.lag(replica.node);

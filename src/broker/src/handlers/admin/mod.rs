@@ -23,7 +23,7 @@ use quorumlog_runtime::tasks::Tasks;
 pub(crate) use self::controller::controller_metadata;
 pub(crate) use self::state::Admin;
 use super::context::Proposing;
-use crate::cluster::endpoint::Endpoint;
+use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Admin>]] = &[
     client_calls::ENDPOINTS,

@@ -8,10 +8,10 @@ use quorumlog_store::Command;
 use quorumlog_store::format::codec;
 
 use super::Admin;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
-use crate::cluster::request::Request;
-use crate::cluster::write::{Write, kind_of};
 use crate::handlers::context::queue_limit;
+use crate::routing::endpoint::{Audience, Endpoint, Prepared};
+use crate::routing::request::Request;
+use crate::routing::write::{Write, kind_of};
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint::write(
     RequestKind::Propose,
@@ -31,11 +31,11 @@ fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     {
         return Err(Cause::Denied.refusal("only the leader may propose this command"));
     }
-    node.cluster.check_space(kind_of(&command))?;
+    node.routing.check_space(kind_of(&command))?;
     // All other topics of a node are system topics, which must exist even above the limit.
     if matches!(&command, Command::EnsureTopic(topic) if is_retry_topic(&topic.name)) {
         let queues =
-            queue_limit::charge(&node.cluster, Owner::Node, std::slice::from_ref(&command))?;
+            queue_limit::charge(&node.routing, Owner::Node, std::slice::from_ref(&command))?;
         return Ok(Prepared::Write(Write {
             guards: vec![Box::new(queues)],
             ..command.into()

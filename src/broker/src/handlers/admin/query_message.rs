@@ -19,10 +19,10 @@ use quorumlog_store::{KeyKind, KeyQuery, KeySearch, ReadLimits, Store};
 use tokio::time::Instant;
 
 use super::Admin;
-use crate::cluster::endpoint::{Endpoint, admin, needs};
-use crate::cluster::request::Request;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::context::key_search;
+use crate::routing::endpoint::{Endpoint, admin, needs};
+use crate::routing::request::Request;
 
 /// Time for which a query by key waits for a majority. It is long because the Java client treats
 /// every error as "not found". That client times out after 18 s.
@@ -120,8 +120,8 @@ async fn query(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 /// name the leader, provided that it has announced an IPv4 address.
 fn store_host(node: &Admin) -> SocketAddrV4 {
     if node.config.group_address.is_some()
-        && let Some(leader) = node.cluster.leadership().leader()
-        && let Some(leader) = node.cluster.names.announced(leader)
+        && let Some(leader) = node.routing.leadership().leader()
+        && let Some(leader) = node.routing.names.announced(leader)
         && let Ok(address) = leader.address.parse::<SocketAddrV4>()
     {
         return address;
@@ -147,7 +147,7 @@ pub async fn message_at(node: &Admin, request: &Request, offset: i64) -> Result<
     };
     let mut found = node.query(request, read).await?.map_err(unreadable)?;
     if found.is_none() {
-        node.cluster.read_barrier(request.deadline).await?;
+        node.routing.read_barrier(request.deadline).await?;
         found = node.query(request, read).await?.map_err(unreadable)?;
     }
     match found {
@@ -172,11 +172,11 @@ async fn look_up(
     // An incomplete search is resumed too, because the newest entries may have a match.
     let found = search.messages().unwrap_or_default();
     if found.is_empty() {
-        node.cluster.read_barrier(request.deadline).await?;
+        node.routing.read_barrier(request.deadline).await?;
     } else {
-        let is_newest = one || node.cluster.group.lease_read().is_ok();
+        let is_newest = one || node.routing.group.lease_read().is_ok();
         let until = Instant::now() + CATCH_UP_TIMEOUT;
-        if is_newest || node.cluster.read_barrier(until).await.is_err() {
+        if is_newest || node.routing.read_barrier(until).await.is_err() {
             let is_partial = !is_newest || !search.is_exhaustive();
             return Ok(Matches { found, is_partial });
         }

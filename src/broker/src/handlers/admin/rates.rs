@@ -12,11 +12,11 @@ use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::Reply;
 
 use super::Admin;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin};
-use crate::cluster::request::Request;
 use crate::handlers::context::Context;
 use crate::handlers::context::errors::truncate_for_remark;
 use crate::handlers::context::traffic::RateKey;
+use crate::routing::endpoint::{Audience, Endpoint, Placement, admin};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     Endpoint::read(
@@ -87,7 +87,7 @@ pub fn own_rate(node: &Context, of: RateKey<'_>) -> f64 {
 pub async fn served_by_others(node: &Context, group: &str, topic: &str) -> f64 {
     let (group, topic) = (group.to_string(), topic.to_string());
     let request = ClientRequest::DeliveryRate(DeliveryRateRequest { group, topic });
-    let responses = node.cluster.ask_peers(request).await.into_iter();
+    let responses = node.routing.ask_peers(request).await.into_iter();
     responses.fold(0.0, |sum, response| match response {
         ClientResponse::DeliveryRate(rate) => sum + rate,
         _ => sum,

@@ -14,9 +14,9 @@ use quorumlog_raft::WriteKind;
 use quorumlog_store::{Command, CommandOutcome, StoreError, WriteOutcome};
 
 use super::Admin;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, needs};
-use crate::cluster::request::Request;
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::routing::endpoint::{Audience, Endpoint, Prepared, needs};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint {
     outcome_bytes: QUEUES_MAX as usize * size_of::<(i32, i64)>(),

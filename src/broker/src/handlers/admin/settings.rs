@@ -12,9 +12,9 @@ use quorumlog_store::Command;
 use serde_json::json;
 
 use super::Admin;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
-use crate::cluster::request::Request;
-use crate::cluster::write::Write;
+use crate::routing::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
+use crate::routing::request::Request;
+use crate::routing::write::Write;
 
 /// The keys whose change can free space, and must therefore work on a full disk.
 const RECLAIMING_KEYS: [&str; 2] = ["fileReservedTime", "cleanFileForciblyEnable"];
@@ -34,7 +34,7 @@ fn update_config(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let changes = read_changes(&String::from_utf8_lossy(&request.frame().body));
     let changes = changes.map_err(|why| (response::NO_PERMISSION, why.to_string()))?;
     if let Some(list) = changes.get(PREFERRED_LEADER) {
-        let view = node.cluster.group.view().borrow().clone();
+        let view = node.routing.group.view().borrow().clone();
         check_preferred(list, &view.voters, &view.witnesses)?;
     }
     let caller = node.audited_name(&request.caller)?;
@@ -42,7 +42,7 @@ fn update_config(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
         true => WriteKind::Reclaim,
         false => WriteKind::State,
     };
-    node.cluster.check_space(kind)?;
+    node.routing.check_space(kind)?;
     Ok(Prepared::Write(Write {
         kind,
         ..Command::SetConfig { changes, caller }.into()
@@ -67,7 +67,7 @@ fn check_preferred(list: &str, voters: &[NodeId], witnesses: &[NodeId]) -> Resul
 
 fn config(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     let mut values = node.live().values();
-    let leads = node.cluster.group.view().borrow().leader == Some(node.id());
+    let leads = node.routing.group.view().borrow().leader == Some(node.id());
     values.insert("brokerRole".into(), node.config.role(leads).into());
     if leads {
         values.insert("brokerId".into(), "0".into());

@@ -16,11 +16,11 @@ use quorumlog_store::{Command, TopicConfig};
 use serde::Deserialize;
 
 use super::Admin;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
-use crate::cluster::request::Request;
 use crate::handlers::context::topic_settings::settings;
 use crate::handlers::context::{attributes, support};
 use crate::handlers::retention::deletion::delete_expired;
+use crate::routing::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
+use crate::routing::request::Request;
 
 /// All permission bits: read 4, write 2, inherit 1.
 const PERM_BITS: u32 = 7;
@@ -77,7 +77,7 @@ fn create(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
 fn labels_topics(node: &Admin) -> bool {
     use quorumlog_runtime::sabotage::{self, Sabotage};
     let level = match sabotage::on(Sabotage::CommandBeforeLevel) {
-        true => node.cluster.group.level_max(),
+        true => node.routing.group.level_max(),
         false => node.store.format_level(),
     };
     level >= quorumlog_raft::Level::TEST

@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 
 use super::Admin;
 use super::query_message::message_at;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared, admin, needs};
-use crate::cluster::request::Request;
-use crate::cluster::write::{Change, Messages, Write};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::truncate_for_remark;
 use crate::handlers::pending::capacity;
 use crate::handlers::pending::delivery::{self, PIPELINE};
 use crate::handlers::pending::transactions::{self, Resolution};
+use crate::routing::endpoint::{Audience, Endpoint, Prepared, admin, needs};
+use crate::routing::request::Request;
+use crate::routing::write::{Change, Messages, Write};
 
 /// Maximum number of producer groups in a listing.
 const GROUPS_MAX: usize = 1_000;

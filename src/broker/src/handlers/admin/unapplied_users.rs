@@ -40,7 +40,7 @@ impl UnappliedUsers {
         while !self.is_complete {
             let mut scan = self.clone();
             scan.next_index = scan.next_index.max(node.store.applied_index() + 1);
-            let log = node.cluster.group.reader();
+            let log = node.routing.group.reader();
             match node.blocking(move |_| scan.step(&log)).await.ok()? {
                 Ok(scan) => *self = scan,
                 Err(error) => {

@@ -16,11 +16,11 @@ use tokio::time::Instant;
 
 use super::Admin;
 use super::unapplied_users::UnappliedUsers;
-use crate::cluster::endpoint::authorizer::Knowledge;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
-use crate::cluster::request::Request;
-use crate::cluster::{VERDICT_INTERVAL, wait_for_change};
 use crate::handlers::context::Proposing;
+use crate::routing::endpoint::authorizer::Knowledge;
+use crate::routing::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done, needs};
+use crate::routing::request::Request;
+use crate::routing::{VERDICT_INTERVAL, wait_for_change};
 
 /// The time for which a node that has replayed its log waits for the leader to create its initial
 /// users.
@@ -71,9 +71,9 @@ fn invalid(error: impl ToString) -> Refusal {
 fn change(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     let (name, change) = requested_change(request)?;
     Users::check_name(&name).map_err(invalid)?;
-    let (cluster, login) = (&node.cluster, request.caller.login);
+    let (routing, login) = (&node.routing, request.caller.login);
     // Without a user, the request was admitted because it comes from an admin's address.
-    let by_super = login.id().is_none() || cluster.authorizer.is_super(login);
+    let by_super = login.id().is_none() || routing.authorizer.is_super(login);
     let command = Command::ChangeUser {
         name,
         change,
@@ -140,7 +140,7 @@ fn list<T: Serialize>(found: impl Iterator<Item = T>) -> Reply {
 }
 
 fn show(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
-    let (header, users) = (&request.frame().header, node.cluster.authorizer.users());
+    let (header, users) = (&request.frame().header, node.routing.authorizer.users());
     let field = |name| header.ext.text(name).unwrap_or_default();
     let acl = |user: &User, filter| {
         Some(AclInfo::of(&user.name, &user.policies, filter)).filter(|acl| !acl.policies.is_empty())
@@ -157,7 +157,7 @@ fn show(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
             // The secret also admits a replica, which receives the passwords with the log.
             let has_passwords = field(wire::WITH_PASSWORDS) == "true"
                 && request.caller.principal == Principal::Node
-                && node.cluster.authorizer.is_super(request.caller.login);
+                && node.routing.authorizer.is_super(request.caller.login);
             if has_passwords {
                 tracing::info!(target: "audit", address = %request.caller.address,
                     "audit: listed the passwords for a Super user with the cluster secret");
@@ -183,16 +183,16 @@ fn show(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 /// Tracks what this node knows about the users, and creates the initial users of its configuration
 /// once it is the leader. The log records each name, so a deleted user stays deleted.
 pub(crate) async fn initialize(node: Proposing<Admin>) {
-    let (cluster, authorizer) = (&node.cluster, &node.cluster.authorizer);
+    let (routing, authorizer) = (&node.routing, &node.routing.authorizer);
     let mut missing = authorizer.config.initial_users.clone();
     if !authorizer.config.authenticates && missing.is_empty() {
         return;
     }
-    let (mut view, mut replayed_at) = (cluster.group.view(), None);
+    let (mut view, mut replayed_at) = (routing.group.view(), None);
     let mut unapplied = UnappliedUsers::default();
     let warnings = LogRateLimit::new();
     loop {
-        let mut knowledge = cluster.verdict().logins;
+        let mut knowledge = routing.verdict().logins;
         if view.borrow_and_update().replayed {
             authorizer.unapplied.write().clear();
             let users = authorizer.users();
@@ -210,7 +210,7 @@ pub(crate) async fn initialize(node: Proposing<Admin>) {
         authorizer.knowledge.send_replace(knowledge);
         if let Some(user) = missing
             .first()
-            .filter(|_| replayed_at.is_some() && cluster.accepts(WriteKind::State))
+            .filter(|_| replayed_at.is_some() && routing.accepts(WriteKind::State))
         {
             create_super(&node, user).await;
         }
@@ -229,7 +229,7 @@ async fn create_super(node: &Proposing<Admin>, user: &Credentials) {
         by_super: true,
     };
     let exists = node
-        .cluster
+        .routing
         .authorizer
         .users()
         .get(&user.username)

@@ -10,9 +10,9 @@ use quorumlog_api::{
 use tokio::time::Instant;
 
 use super::Clients;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, needs};
-use crate::cluster::request::Request;
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::routing::endpoint::{Audience, Endpoint, Placement, needs};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[Endpoint::read(
     RequestKind::ConsumerList,
@@ -65,7 +65,7 @@ pub(crate) async fn all_members(node: &Clients, caller: Caller, group: &str) -> 
         group: truncate_for_remark(group).to_string(),
     });
     let list = Request::new(body, caller, Instant::now());
-    let mut responses = node.cluster.ask_others(&list).await;
+    let mut responses = node.routing.ask_others(&list).await;
     responses.push(ClientResponse::Consumers(node.registry.members(group)));
     union(responses)
 }

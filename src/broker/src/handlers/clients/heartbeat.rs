@@ -21,8 +21,8 @@ use super::notifications::{notify_again, notify_members_changed};
 use super::registry::{ClientsError, Filters, Location, check_name};
 use super::subscription::compile;
 use super::{Clients, membership};
-use crate::cluster::endpoint::{Endpoint, client, needs};
-use crate::cluster::request::Request;
+use crate::routing::endpoint::{Endpoint, client, needs};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[
     client!(Heartbeat => read async heartbeat, ThisNode),
@@ -40,7 +40,7 @@ async fn heartbeat(node: &Clients, request: &Request, heartbeat: &Heartbeat) -> 
         node.config.group_address.is_some() || node.registry.needs_subscriptions(heartbeat);
     let mut heartbeat = heartbeat.clone();
     // An old state cannot show that a group does not exist. The leader checks each of its reads.
-    if node.cluster.verdict().local_reads.is_ok() {
+    if node.routing.verdict().local_reads.is_ok() {
         heartbeat
             .consumers
             .retain(|data| may_consume(node, &data.group));
@@ -63,7 +63,7 @@ async fn heartbeat(node: &Clients, request: &Request, heartbeat: &Heartbeat) -> 
         });
         // `remove_revoked_clients` can run between the admission and the registration. The revoked
         // client would then keep its queues until the registration expires.
-        let authorizer = &node.cluster.authorizer;
+        let authorizer = &node.routing.authorizer;
         authorizer
             .check(&request.caller, |grant| needs::client(request, grant))
             .inspect_err(|_| unregister_connection(node, client.id()))?;
@@ -85,7 +85,7 @@ async fn heartbeat(node: &Clients, request: &Request, heartbeat: &Heartbeat) -> 
 
 /// Removes the registrations of the clients whose user has lost the right to them. Never returns.
 pub(crate) async fn remove_revoked_clients(node: Arc<Clients>) {
-    let authorizer = &node.cluster.authorizer;
+    let authorizer = &node.routing.authorizer;
     let mut changes = authorizer.changes();
     while changes.changed().await.is_ok() {
         let is_allowed = |caller: &Caller, group: Option<&str>, topics: &Filters| {
@@ -150,11 +150,11 @@ fn unlock_all(
     group: &str,
     client: &str,
 ) -> impl Future<Output = Result<(), Refusal>> + use<> {
-    let (cluster, known) = (&node.cluster, node.store.locked_by(group, client));
+    let (routing, known) = (&node.routing, node.store.locked_by(group, client));
     // Most consumers hold no lock, and must be able to stop while the group accepts no writes.
     let holds_locks = !known.is_empty();
     let may_hold_locks = holds_locks
-        || (!cluster.leadership().is_lost() && check_name(group).and(check_name(client)).is_ok());
+        || (!routing.leadership().is_lost() && check_name(group).and(check_name(client)).is_ok());
     let mut except: BTreeSet<_> = known.into_iter().map(|queue| queue.topic).collect();
     except.retain(|topic| {
         node.check_message(&request.caller, topic, Actions::SUB)
@@ -162,7 +162,7 @@ fn unlock_all(
     });
     let write = may_hold_locks.then(|| {
         let bytes = request.wire_bytes + except.iter().map(String::len).sum::<usize>();
-        let permit = cluster
+        let permit = routing
             .limits
             .write_queue
             .acquire(request.caller.owner(), bytes as u64)?;
@@ -173,7 +173,7 @@ fn unlock_all(
         };
         Ok::<_, Refusal>((
             permit,
-            cluster.write_for(&request.caller, &command, request.deadline),
+            routing.write_for(&request.caller, &command, request.deadline),
         ))
     });
     async move {
@@ -193,7 +193,7 @@ pub(crate) fn unregister_connection(node: &Clients, connection_id: u64) {
     let changed = node.registry.closed(Location::Local(connection_id));
     notify_members_changed(node, &changed);
     // The clients of a node that stops are about to reconnect to another node.
-    if !node.cluster.is_stopping() {
+    if !node.routing.is_stopping() {
         membership::update(node, |shared| shared.closed(connection_id, consumers));
     }
 }

@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep};
 use super::Clients;
 use super::notifications::notify_members_changed;
 use super::registry::shared::SharedMembers;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::request::Request;
+use crate::routing::endpoint::{Audience, Endpoint, Placement};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[Endpoint::read(
     RequestKind::Members,
@@ -47,7 +47,7 @@ pub(super) fn update<T>(node: &Clients, change: impl FnOnce(&mut SharedMembers) 
 /// Sends changed records to the peers, so that they know them before the client's next request.
 pub(super) async fn push(node: &Clients, records: Vec<MemberRecord>) {
     if !records.is_empty() {
-        node.cluster
+        node.routing
             .ask_peers(ClientRequest::Members(MembersRequest::Push(records)))
             .await;
     }
@@ -69,7 +69,7 @@ fn exchange(node: &Clients, request: &MembersRequest) -> Outcome {
 pub(crate) async fn run(node: Arc<Clients>) {
     let mut next_expiry = Instant::now();
     loop {
-        let peers = node.cluster.group.others().into_iter();
+        let peers = node.routing.group.others().into_iter();
         let peers = peers.filter(|peer| !is_remote(*peer));
         join_all(peers.map(|peer| poll(&node, peer))).await;
         if Instant::now() >= next_expiry {
@@ -83,7 +83,7 @@ pub(crate) async fn run(node: Arc<Clients>) {
 async fn poll(node: &Clients, peer: NodeId) {
     let cursor = node.shared_members.lock().cursor(peer);
     let request = ClientRequest::Members(MembersRequest::Poll(cursor));
-    let response = match node.cluster.ask_peer(peer, request).await {
+    let response = match node.routing.ask_peer(peer, request).await {
         Some(ClientResponse::Members(response)) => Some(response),
         _ => None,
     };

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use quorumlog_runtime::tasks::Tasks;
 
 pub(crate) use self::state::Clients;
-use crate::cluster::endpoint::Endpoint;
+use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Clients>]] = &[
     consumer_list::ENDPOINTS,

@@ -23,10 +23,10 @@ impl_feature!(Clients);
 
 impl Clients {
     pub fn new(context: Arc<Context>) -> Self {
-        let registry = Arc::new(Registry::new(context.cluster.limits.registrations.clone()));
+        let registry = Arc::new(Registry::new(context.routing.limits.registrations.clone()));
         let process = Process {
-            node: context.cluster.group.node(),
-            incarnation: context.cluster.group.incarnation(),
+            node: context.routing.group.node(),
+            incarnation: context.routing.group.incarnation(),
         };
         Clients {
             shared_members: Mutex::new(SharedMembers::new(process, registry.clone())),

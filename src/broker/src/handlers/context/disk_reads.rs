@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::errors::unreadable;
-use crate::cluster::request::Request;
+use crate::routing::request::Request;
 
 /// The time after which a step of [`DiskReads::query_each`] takes no further item.
 const STEP_TIME: Duration = Duration::from_millis(10);

@@ -3,7 +3,7 @@
 use quorumlog_api::{Cause, Refusal};
 use quorumlog_store::StoreError;
 
-use crate::cluster::request::Request;
+use crate::routing::request::Request;
 
 /// The maximum number of bytes of a name that a remark quotes.
 const REMARK_NAME_BYTES_MAX: usize = 512;

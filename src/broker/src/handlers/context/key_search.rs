@@ -7,7 +7,7 @@ use quorumlog_store::{KeySearch, RunBuilder, Store, StoreError};
 use tokio::time::sleep;
 
 use super::{Context, Feature, Proposing};
-use crate::cluster::request::Request;
+use crate::routing::request::Request;
 
 /// The delay between two steps of the builder, which limits its reads to about 10 MiB/s.
 const STEP_PAUSE: Duration = Duration::from_millis(100);

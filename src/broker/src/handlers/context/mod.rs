@@ -18,4 +18,4 @@ pub(crate) mod traffic;
 pub use self::node::Context;
 pub(super) use self::node::{Feature, impl_feature};
 pub(super) use self::queue_read::{QueueRead, Unserved};
-pub(super) use crate::cluster::proposer::Proposing;
+pub(super) use crate::routing::proposer::Proposing;

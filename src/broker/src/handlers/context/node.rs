@@ -25,9 +25,9 @@ use super::headroom::Headroom;
 use super::long_poll::LongPolls;
 use super::queue_limit;
 use super::traffic::Traffic;
-use crate::cluster::Cluster;
-use crate::cluster::request::Request;
-use crate::cluster::write::{Messages, Write};
+use crate::routing::Routing;
+use crate::routing::request::Request;
+use crate::routing::write::{Messages, Write};
 
 /// The time after a start or a partition until every client has sent this node a heartbeat. Clients
 /// refresh routes every 30 s and send heartbeats every 30 s.
@@ -66,7 +66,7 @@ pub struct Context {
     /// A cache of the run-time changes and the configuration that results from them.
     live: RwLock<(Values, Arc<Config>)>,
     /// Access to the Raft group and to the other nodes.
-    pub cluster: Cluster,
+    pub routing: Routing,
     /// The replicated state.
     pub(crate) store: Store,
     pub(crate) long_polls: Arc<LongPolls>,
@@ -83,25 +83,25 @@ pub struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(config: Config, cluster: Cluster, long_polls: Arc<LongPolls>) -> Context {
-        let boot_ms = cluster.group.env().clock.wall_ms();
+    pub(crate) fn new(config: Config, routing: Routing, long_polls: Arc<LongPolls>) -> Context {
+        let boot_ms = routing.group.env().clock.wall_ms();
         Context {
             live: RwLock::new((Values::new(), Arc::new(config.clone()))),
             loaded: watch::Sender::new(Arc::new(config.clone())),
             lag_reads: Arc::new(Semaphore::new(LAG_READS_MAX)),
             disk_reads: DiskReads::new(
-                cluster.group.env().writer,
-                cluster.limits.queued_reads.clone(),
+                routing.group.env().writer,
+                routing.limits.queued_reads.clone(),
             ),
             traffic: Arc::default(),
             forced_deletion: RwLock::default(),
             headroom: Mutex::default(),
             boot_ms,
             started: Instant::now(),
-            store: cluster.store.clone(),
+            store: routing.store.clone(),
             long_polls,
             config,
-            cluster,
+            routing,
         }
     }
 
@@ -158,18 +158,18 @@ impl Context {
     /// Returns log time in ms, for durations and deadlines. It is unrelated to the calendar, so it
     /// must not reach a client or be compared with a store time.
     pub(crate) fn log_time_ms(&self) -> i64 {
-        self.cluster.clock.log_time_ms()
+        self.routing.clock.log_time_ms()
     }
 
     /// Returns group wall time in ms since the Unix epoch, for timestamps that clients send or
     /// receive. It can step in either direction.
     pub(crate) fn wall_time_ms(&self) -> i64 {
-        self.cluster.clock.wall_time_ms()
+        self.routing.clock.wall_time_ms()
     }
 
     /// Returns this machine's system time in ms since the Unix epoch, for display only.
     pub(crate) fn system_time_ms(&self) -> i64 {
-        self.cluster.group.env().clock.wall_ms()
+        self.routing.group.env().clock.wall_ms()
     }
 
     /// Runs `work` on a blocking thread. Returns [`Refusal::Busy`] if the task panics or is
@@ -213,7 +213,7 @@ impl Context {
     /// Returns whether every client has had time to send this node a heartbeat. This is always true
     /// for a single broker and for a master, to which all clients connect.
     pub(crate) fn knows_all_clients(&self) -> bool {
-        let group = &self.cluster.group;
+        let group = &self.routing.group;
         let leads = group.view().borrow().role == Role::Leader;
         (leads && self.config.group.peers.len() == 1) || !group.changed_within(CLIENTS_KNOWN_AFTER)
     }
@@ -225,7 +225,7 @@ impl Context {
         topic: &str,
         actions: Actions,
     ) -> Result<(), Refusal> {
-        self.cluster
+        self.routing
             .authorizer
             .check(caller, |grant| grant.message(topic, actions))
     }
@@ -265,7 +265,7 @@ impl Context {
     /// Returns the name of the caller's user, or `None` if the request needed no login. Fails if
     /// the login has ended.
     pub(crate) fn user_name(&self, caller: &Caller) -> Result<Option<Arc<str>>, Refusal> {
-        let authorizer = &self.cluster.authorizer;
+        let authorizer = &self.routing.authorizer;
         let name = authorizer.user(caller.login, |user| user.name.as_str().into());
         if name.is_none() && caller.login.id().is_some() {
             let remark = "the user was changed or deleted during the request: log in again";
@@ -293,7 +293,7 @@ impl Context {
         name: &str,
         amount: u64,
     ) -> Result<Option<Charge>, Refusal> {
-        let quota = self.cluster.limits.stored(resource);
+        let quota = self.routing.limits.stored(resource);
         let charge = (amount > 0).then(|| quota.charge(request.caller.owner(), name, amount));
         Ok(charge.transpose()?)
     }
@@ -304,16 +304,16 @@ impl Context {
     ///
     /// Fails if full disks refuse sends, and the copy does not fit into the headroom.
     pub(crate) fn claim_space(&self, group: &str, copy: &Messages) -> Result<WriteKind, Refusal> {
-        let full = match self.cluster.check_space(WriteKind::Messages) {
+        let full = match self.routing.check_space(WriteKind::Messages) {
             Ok(()) => return Ok(WriteKind::Messages),
             Err(Refusal::WitnessFull) => return Err(Refusal::WitnessFull),
             Err(full) => full,
         };
-        self.cluster.check_space(WriteKind::State)?;
+        self.routing.check_space(WriteKind::State)?;
         let lengths = copy.records().map(|record| record.encoded_len() as u64);
         let bytes = lengths.sum::<u64>() + BYTES_PER_MESSAGE;
         let reserve = self.config.disk_reserve;
-        let mut free = self.cluster.group.disk_free();
+        let mut free = self.routing.group.disk_free();
         if self.store.is_protected(group) {
             free = free.saturating_add(reserve / 4);
         }
@@ -347,7 +347,7 @@ impl Context {
         memory: &mut ResponseMemory,
         bytes: usize,
     ) -> Result<(), Refusal> {
-        let queued_reads = &self.cluster.limits.queued_reads;
+        let queued_reads = &self.routing.limits.queued_reads;
         let _queued = queued_reads.acquire(request.caller.owner(), request.read_weight())?;
         request.wait_for(memory, bytes).await
     }
@@ -406,7 +406,7 @@ impl Context {
         let commands = std::slice::from_ref(&command);
         let mut charges = self.charge_creations(request, commands)?;
         charges.extend(queue_limit::charge(
-            &self.cluster,
+            &self.routing,
             request.caller.owner(),
             commands,
         )?);
@@ -478,7 +478,7 @@ impl Context {
                 commands.push(Command::EnsureTopic(topic));
             }
         }
-        if !commands.is_empty() && self.cluster.leadership().is_lost() {
+        if !commands.is_empty() && self.routing.leadership().is_lost() {
             let why = "a consumer group cannot be created without a leader";
             return Err(Refusal::NoQuorum(why.to_string()));
         }
@@ -486,7 +486,7 @@ impl Context {
         let deadline = request.deadline.min(request.arrived + REPLY_WITHIN);
         for some in commands.chunks(CONCURRENT_COMMANDS_MAX) {
             let written = some.iter();
-            try_join_all(written.map(|command| self.cluster.write(command, deadline))).await?;
+            try_join_all(written.map(|command| self.routing.write(command, deadline))).await?;
         }
         Ok(())
     }

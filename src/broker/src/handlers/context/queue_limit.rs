@@ -8,19 +8,19 @@ use quorumlog_limits::{Charge, Exceeded, Resource};
 use quorumlog_protocol::names;
 use quorumlog_store::{Command, TopicConfig};
 
-use crate::cluster::Cluster;
+use crate::routing::Routing;
 
 /// Admits the queues that `commands` add. The write must hold the result until its outcome is
 /// known. Commands that add no queue pass even above the limit.
 pub(crate) fn charge(
-    cluster: &Cluster,
+    routing: &Routing,
     owner: Owner,
     commands: &[Command],
 ) -> Result<Vec<Charge>, Exceeded> {
-    let quota = cluster.limits.stored(Resource::Queues);
+    let quota = routing.limits.stored(Resource::Queues);
     let mut charges = Vec::new();
     for topic in commands.iter().flat_map(limited_topics) {
-        let growth = cluster.store.queue_growth(topic);
+        let growth = routing.store.queue_growth(topic);
         if growth > 0 {
             charges.push(match owner {
                 Owner::Node => quota.charge_unowned(&topic.name, growth)?,
@@ -57,7 +57,7 @@ mod tests {
     use quorumlog_store::format::codec;
 
     use super::*;
-    use crate::cluster::proposer::WRITE_BYTES_MAX;
+    use crate::routing::proposer::WRITE_BYTES_MAX;
 
     #[test]
     fn only_the_automatic_creation_of_an_essential_topic_is_exempt() {

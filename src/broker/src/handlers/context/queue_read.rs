@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::Context;
 use super::errors::unreadable;
-use crate::cluster::request::Request;
+use crate::routing::request::Request;
 
 /// The reason why a read has returned no records.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use quorumlog_runtime::tasks::Tasks;
 use tokio::time::sleep;
 
 use super::{Feature, Proposing};
-use crate::cluster::wait_for_change;
+use crate::routing::wait_for_change;
 
 /// The delay after a step that has failed or could not run.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -32,9 +32,9 @@ impl<F: Feature, C: Default + Send + 'static> Schedule<F, C> {
     /// Repeats the step until `tasks` stops.
     pub fn start(self, node: Proposing<F>, tasks: &Tasks) {
         tasks.spawn(self.work, async move {
-            let (mut view, mut cache) = (node.cluster.group.view(), C::default());
+            let (mut view, mut cache) = (node.routing.group.view(), C::default());
             loop {
-                if self.needs.is_some_and(|kind| !node.cluster.accepts(kind)) {
+                if self.needs.is_some_and(|kind| !node.routing.accepts(kind)) {
                     cache = C::default();
                     wait_for_change(&mut view, RETRY_DELAY).await;
                     continue;

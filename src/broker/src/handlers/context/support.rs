@@ -43,9 +43,9 @@ pub(crate) fn announced() -> [(String, String); 2] {
 
 /// Returns the names of the data nodes whose latest announcement does not list `feature`.
 pub(crate) fn nodes_without(node: &Context, feature: Capability) -> Vec<String> {
-    let view = node.cluster.group.view().borrow().clone();
+    let view = node.routing.group.view().borrow().clone();
     let lacking = lacking(feature, &view.members, &view.witnesses, &node.store.nodes());
-    let names = lacking.iter().map(|id| node.cluster.names.of(*id));
+    let names = lacking.iter().map(|id| node.routing.names.of(*id));
     names.collect()
 }
 

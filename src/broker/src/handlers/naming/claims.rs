@@ -36,14 +36,14 @@ pub(crate) struct NameClaim {
 
 impl NameClaim {
     pub fn of(node: &Context) -> NameClaim {
-        let data_nodes = node.cluster.names.data_nodes().into_iter();
+        let data_nodes = node.routing.names.data_nodes().into_iter();
         NameClaim {
             members: data_nodes.map(|member| member.address).collect(),
             broker_name: node.config.broker_name.clone(),
             address: node.config.address(),
             group_address: node.config.group_address.as_deref().map(str::to_lowercase),
-            group: node.cluster.group.name(),
-            log_id: node.cluster.group.log_id(),
+            group: node.routing.group.name(),
+            log_id: node.routing.group.log_id(),
         }
     }
 

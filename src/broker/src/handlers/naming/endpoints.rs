@@ -16,15 +16,14 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::Naming;
 use super::claims::NameClaim;
 use super::registry::{Registrant, TopicRange};
 use super::rule::{LEADER_ID, group_of};
 use super::server::NameServer;
-use super::{key_values, local_group};
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin, needs};
-use crate::cluster::request::Request;
+use super::{Naming, key_values, local_group};
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::routing::endpoint::{Audience, Endpoint, Placement, Prepared, admin, needs};
+use crate::routing::request::Request;
 
 /// Extension field of a registration that sets [`Registrant::lists_all_topics`].
 pub(crate) const ALL_TOPICS: &str = "allTopics";
@@ -352,7 +351,7 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
     let reject = |why: String| Refusal::from((response::SYSTEM_ERROR, why));
     // The routes would lead the test clients to a real group.
     let host = server.local_group();
-    if host.is_some_and(|node| node.cluster.group.is_rehearsal()) {
+    if host.is_some_and(|node| node.routing.group.is_rehearsal()) {
         let why = "this name server belongs to a rehearsal: remove it from namesrvAddr";
         return Err(reject(why.to_string()));
     }

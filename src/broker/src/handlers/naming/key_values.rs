@@ -8,10 +8,10 @@ use quorumlog_protocol::frame::Reply;
 use quorumlog_store::Command;
 use serde_json::json;
 
-use crate::cluster::endpoint::Prepared;
-use crate::cluster::request::Request;
 use crate::handlers::context::Context;
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::routing::endpoint::Prepared;
+use crate::routing::request::Request;
 
 /// Maximum size in bytes of one entry in the name server's key-value table: namespace, key and
 /// value together.

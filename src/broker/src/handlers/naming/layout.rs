@@ -22,9 +22,9 @@ use super::endpoints::{ALLOWS_PARTIAL, GRPC_ADDRESSES, GRPC_REACHABLE, final_if}
 use super::queues::{ANSWER_WITHIN, connector, other_groups};
 use super::server::NameServer;
 use super::{Naming, local_group};
-use crate::cluster::endpoint::{Endpoint, client};
-use crate::cluster::request::Request;
 use crate::handlers::context::attributes::message_types;
+use crate::routing::endpoint::{Endpoint, client};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Naming>] = &[client!(Layout => read async layout, ThisNode)];
 
@@ -96,7 +96,7 @@ async fn remote_layouts(
     }
     // A lookup opens a connection to each name server.
     let weight = 1 + 4 * node.config.name_servers.len() as u64;
-    let quota = &node.cluster.limits.queued_reads;
+    let quota = &node.routing.limits.queued_reads;
     let _waits = quota.acquire(request.caller.owner(), weight)?;
     let others = other_groups(node, topic).await.ok_or_else(no_name_server)?;
     let layouts = others.iter().map(async |group| {

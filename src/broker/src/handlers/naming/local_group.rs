@@ -13,13 +13,12 @@ use quorumlog_protocol::names;
 use quorumlog_raft::{NodeId, View};
 use quorumlog_store::{NodeInfo, TopicConfig};
 
-use super::Naming;
 use super::registry::UNREACHABLE_AFTER;
 use super::route::RouteInputs;
-use super::rule;
 use super::system_topics::node_info;
-use crate::cluster::request::Request;
+use super::{Naming, rule};
 use crate::handlers::context::Context;
+use crate::routing::request::Request;
 
 /// Returns the newest settings of a topic that this node has known.
 pub(super) fn topic(node: &Naming, name: &str) -> Option<TopicConfig> {
@@ -41,7 +40,7 @@ pub(super) fn topic(node: &Naming, name: &str) -> Option<TopicConfig> {
 
 /// Returns the topics of the route cache until the replay ends. Afterwards they may be deleted.
 fn cached_topics(node: &Context) -> &[TopicConfig] {
-    if node.cluster.group.view().borrow().replayed {
+    if node.routing.group.view().borrow().replayed {
         &[]
     } else {
         node.store.cached_topics()
@@ -149,7 +148,7 @@ impl ClusterSnapshot {
         } else {
             &[]
         };
-        let group = &node.cluster.group;
+        let group = &node.routing.group;
         let mut view = group.view().borrow().clone();
         let mut unreachable = group.unreachable_peers(UNREACHABLE_AFTER);
         let (mut stopped, mut cut_off) = (group.stopped(UNREACHABLE_AFTER), BTreeSet::new());

@@ -47,7 +47,7 @@ pub use self::registration::BrokerName;
 pub(crate) use self::registration::{Registration, ServerKind, registration};
 pub(crate) use self::server::{NameServer, Standalone, expire_brokers};
 pub(crate) use self::state::Naming;
-use crate::cluster::endpoint::Endpoint;
+use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Naming>]] = &[layout::ENDPOINTS];
 

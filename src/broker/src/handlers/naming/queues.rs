@@ -67,7 +67,7 @@ pub(super) async fn other_groups(node: &Naming, topic: &str) -> Option<Vec<Route
 
 /// Returns a connector for requests to name servers and other broker groups.
 pub(super) fn connector(node: &Naming) -> Connector {
-    Connector::new(node.cluster.group.env().net.clone(), ANSWER_WITHIN)
+    Connector::new(node.routing.group.env().net.clone(), ANSWER_WITHIN)
 }
 
 async fn route(node: &Naming, server: &str, topic: &str) -> Result<Vec<RouteBroker>, ClientError> {

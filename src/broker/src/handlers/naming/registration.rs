@@ -174,7 +174,7 @@ pub(crate) fn registration(
     let own = snapshot.nodes.get(&node.id())?;
     // A master or slave registers as soon as it has data, even without a master. It serves reads,
     // a takeover must consult it, and an empty master must not create a second log.
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     let is_replica = group.standing().is_some() && group.has_data();
     // A blocked leader serves reads too, and no running node has newer topics.
     let is_blocked = group.is_blocked_by_witness();
@@ -198,8 +198,8 @@ pub(crate) fn registration(
     let has_majority = inputs.reaches_majority();
     if let (ServerKind::RocketMq, Some(address)) = (server, &node.config.group_address) {
         // A node that is partitioned or behind would restore settings that have changed since.
-        let is_lost = node.cluster.leadership().is_certainly_lost();
-        let is_current = node.cluster.verdict().routes.is_ok() && (has_majority || is_lost);
+        let is_lost = node.routing.leadership().is_certainly_lost();
+        let is_current = node.routing.verdict().routes.is_ok() && (has_majority || is_lost);
         // The route loses the address when the node that registered it last stops. A node in
         // maintenance therefore registers only if the group may depend on it.
         let is_needed = is_lost || view.leader == Some(own.node);

@@ -40,7 +40,7 @@ pub(crate) trait NameServer: Send + Sync + 'static {
     /// Returns whether the host's verdict permits responses from its own state.
     fn is_informed(&self) -> bool {
         self.local_group()
-            .is_none_or(|node| node.cluster.verdict().routes.is_ok())
+            .is_none_or(|node| node.routing.verdict().routes.is_ok())
     }
 
     /// Locks the registry of remote brokers.

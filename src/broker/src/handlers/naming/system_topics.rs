@@ -16,8 +16,8 @@ use quorumlog_store::{Command, NodeInfo, SettingsSource, TopicConfig};
 use tokio::time::Instant;
 
 use super::Naming;
-use crate::cluster::wait_for_change;
 use crate::handlers::context::{support, topic_settings};
+use crate::routing::wait_for_change;
 
 /// Interval between attempts to write this node's addresses or a missing system topic to the log.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,17 +29,17 @@ const BENCHMARK_QUEUES: u32 = 1024;
 
 /// Keeps this node's addresses and the system topics in the replicated state. Never returns.
 pub(crate) async fn run(node: Arc<Naming>) {
-    let mut view = node.cluster.group.view();
+    let mut view = node.routing.group.view();
     let own_info = node_info(&node.config);
     let announcement = Command::AnnounceNode(own_info.clone());
-    node.cluster.clock.becomes_known().await;
+    node.routing.clock.becomes_known().await;
     let mut warned = Vec::new();
     loop {
         view.borrow_and_update();
         node.relayed.lock().expire(node.store.applied_index());
         let announced = node.store.nodes().contains(&own_info) || write(&node, &announcement).await;
         let done =
-            announced && (!node.cluster.accepts(WriteKind::State) || ensure_topics(&node).await);
+            announced && (!node.routing.accepts(WriteKind::State) || ensure_topics(&node).await);
         let warnings = [shared_broker_ids(&node), overridden_keys(&node)].concat();
         for warning in warnings.iter().filter(|new| !warned.contains(*new)) {
             tracing::warn!("{warning}");
@@ -67,7 +67,7 @@ fn overridden_keys(node: &Naming) -> Vec<String> {
 
 /// Returns a warning for each pair of reachable slaves with the same `brokerId`.
 fn shared_broker_ids(node: &Naming) -> Vec<String> {
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     let view = group.view().borrow().clone();
     let unreachable = group.disconnected_peers();
     let mut slaves = node.store.nodes();
@@ -93,7 +93,7 @@ fn shared_broker_ids(node: &Naming) -> Vec<String> {
 
 async fn write(node: &Naming, command: &Command) -> bool {
     let deadline = Instant::now() + REPLY_WITHIN;
-    node.cluster.write(command, deadline).await.is_ok()
+    node.routing.write(command, deadline).await.is_ok()
 }
 
 /// Creates missing system topics and adds missing queues. Returns `false` if a write failed.

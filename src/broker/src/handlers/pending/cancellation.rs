@@ -20,10 +20,10 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::Pending;
 use super::copy_forward::first_offset;
 use super::delivery::{self, POLL_INTERVAL};
-use crate::cluster::write::Write;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::context::schedule::Schedule;
 use crate::handlers::context::{Proposing, key_search};
+use crate::routing::write::Write;
 
 /// The due times of a cancellation and of its timer must differ by less than this many ms. RocketMQ
 /// requires the same slot of its timer wheel, which is one second long.
@@ -106,7 +106,7 @@ async fn process_batch(
     node: &Proposing<Pending>,
     deferred: &mut Deferred,
 ) -> Result<bool, Refusal> {
-    if node.store.pending_timers() == 0 || !node.cluster.accepts(WriteKind::State) {
+    if node.store.pending_timers() == 0 || !node.routing.accepts(WriteKind::State) {
         deferred.clear();
         return Ok(false);
     }

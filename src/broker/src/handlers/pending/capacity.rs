@@ -15,8 +15,8 @@ use quorumlog_protocol::names::{TRANSACTION_HALF_TOPIC, is_pending_topic};
 use quorumlog_store::TransactionScope;
 
 use super::Pending;
-use crate::cluster::request::Request;
-use crate::cluster::write::{Guard, Messages};
+use crate::routing::request::Request;
+use crate::routing::write::{Guard, Messages};
 
 /// One client may use this multiple of the space that is still free for each kind of pending
 /// message. It can thus use 80 % of the limit.
@@ -83,7 +83,7 @@ pub(crate) fn admit(
     let limit = by_size.min(node.disk_limit.load(Relaxed));
     // A cancellation frees space, so it may use the space that timers cannot.
     let is_cancellation = properties.value(property::TIMER_DEL_UNIQKEY).is_some();
-    let quota = node.cluster.limits.stored(Resource::PendingBytes);
+    let quota = node.routing.limits.stored(Resource::PendingBytes);
     let of_client = quota.held_at_most(request.caller.owner());
     let (own, charged) = match is_cancellation {
         true => (0, 0),

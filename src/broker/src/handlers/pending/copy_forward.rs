@@ -25,9 +25,9 @@ use tokio::time::Instant;
 use self::sizes::{Round, SegmentSizes};
 use super::delay;
 use super::delivery::{self, PIPELINE};
-use crate::cluster::write::{Change, Messages, Write};
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::context::{Context, Feature, Proposing};
+use crate::routing::write::{Change, Messages, Write};
 
 /// Expired segments are copied only if that frees this multiple of the copied bytes.
 const GAIN_MIN: u64 = 2;

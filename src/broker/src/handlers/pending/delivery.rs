@@ -22,10 +22,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::state::Pending;
-use crate::cluster::proposer::{IN_FLIGHT_BYTES, Written};
-use crate::cluster::write::{Change, Messages, Write};
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::context::{Context, Feature, Proposing, key_search};
+use crate::routing::proposer::{IN_FLIGHT_BYTES, Written};
+use crate::routing::write::{Change, Messages, Write};
 
 /// Interval at which the leader checks for due messages. RocketMQ delivers 50 to 300 ms late.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -180,7 +180,7 @@ fn propose(node: &Proposing<impl Feature>, deliveries: Vec<Write>, deadline: Ins
     let mut outcomes = Vec::new();
     for delivery in deliveries {
         let (sender, outcome) = oneshot::channel();
-        let stats = node.cluster.stats.clone();
+        let stats = node.routing.stats.clone();
         node.proposer.submit(
             delivery,
             None,

@@ -15,7 +15,7 @@ use quorumlog_runtime::tasks::Tasks;
 
 pub(crate) use self::state::Pending;
 use super::context::Proposing;
-use crate::cluster::endpoint::Endpoint;
+use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Pending>]] = &[timers::ENDPOINTS, transactions::ENDPOINTS];
 

@@ -16,16 +16,15 @@ use quorumlog_store::{
     Command, CommandOutcome, KeySearch, PendingMessage, StoreError, TimerKind, WriteOutcome,
 };
 
-use super::Pending;
 use super::delivery::{self, Drain, PIPELINE, POLL_INTERVAL};
 use super::unprocessed::{TimerAction, Unprocessed};
-use super::{cancellation, copy_forward};
-use crate::cluster::endpoint::{Endpoint, Prepared, client};
-use crate::cluster::request::Request;
-use crate::cluster::write::Write;
+use super::{Pending, cancellation, copy_forward};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::{truncate_for_remark, unreadable};
 use crate::handlers::context::schedule::Schedule;
+use crate::routing::endpoint::{Endpoint, Prepared, client};
+use crate::routing::request::Request;
+use crate::routing::write::Write;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pending>] =
     &[client!(Recall => write async recall, State, recalled)];
@@ -53,7 +52,7 @@ async fn deliver_due(
     }
     // A follower also scans, to advance its cursor. Otherwise, on becoming the leader, it would
     // first have to skip every timer delivered since it started.
-    let leads = node.cluster.accepts(WriteKind::Messages);
+    let leads = node.routing.accepts(WriteKind::Messages);
     let limit = if leads { LISTED_MAX } else { 1 };
     let (log_time_ms, wall_time_ms) = (node.log_time_ms(), node.wall_time_ms());
     let due = node.blocking(move |store| -> Result<_, StoreError> {

@@ -82,13 +82,13 @@ pub(super) const SCHEDULE: Schedule<Pending> = Schedule {
 /// Processes at most one batch of each producer group, so that no group delays the others for long.
 /// Returns `true` if more transactions may be due.
 async fn step(node: &Proposing<Pending>) -> Result<bool, Refusal> {
-    node.cluster.clock.becomes_known().await;
+    node.routing.clock.becomes_known().await;
     if node.store.open_transactions(TransactionScope::All) == 0
-        || node.cluster.leadership().is_lost()
+        || node.routing.leadership().is_lost()
     {
         return Ok(false);
     }
-    let leads = node.cluster.accepts(WriteKind::Messages);
+    let leads = node.routing.accepts(WriteKind::Messages);
     let now_ms = node.log_time_ms() - if leads { 0 } else { FOLLOWER_DELAY_MS };
     let (config, limit) = (node.live(), PIPELINE.messages_max);
     let (store, keys) = (&node.store, &config.transactions);
@@ -124,7 +124,7 @@ async fn abandon_due(
     now_ms: i64,
 ) -> Result<bool, Refusal> {
     // After an outage, producers first need time to reconnect.
-    let is_stable = !node.cluster.group.changed_within(PRODUCER_RECONNECT_GRACE);
+    let is_stable = !node.routing.group.changed_within(PRODUCER_RECONNECT_GRACE);
     // A deleted topic or group may still have a producer, possibly at a follower. Its checks
     // postpone the cutoff, so the producer can still end its transactions.
     let orphan_patience_ms = keys.check_interval.as_millis() as i64 + 2 * FOLLOWER_DELAY_MS;
@@ -177,7 +177,7 @@ fn ready_producers(node: &Pending, Producers { group, owner }: &Producers) -> Ve
     let mut producers = node.clients.registry().producers_by_login(group);
     producers
         .retain(|client| !client.channel.is_backlogged() && client.channel.answers_checks(group));
-    if owner.is_some() && node.cluster.authorizer.config.authenticates {
+    if owner.is_some() && node.routing.authorizer.config.authenticates {
         producers.retain(|producer| node.user_name(&producer.caller).as_ref() == Ok(owner));
     }
     producers
@@ -252,10 +252,10 @@ async fn check(node: &Pending, mut halves: Vec<Half>) -> Result<usize, Refusal> 
             .collect(),
     };
     let applied = node
-        .cluster
+        .routing
         .write(&command, Instant::now() + REPLY_WITHIN)
         .await?;
-    node.cluster.group.wait_applied(applied, REPLY_WITHIN).await;
+    node.routing.group.wait_applied(applied, REPLY_WITHIN).await;
     // Select all producers before sending: the first checks would make a producer look backlogged.
     let mut won = Vec::new();
     for (before, message) in &found {

@@ -20,10 +20,10 @@ use tokio::time::Instant;
 
 use super::Pending;
 use super::delivery::{self, Delivery};
-use crate::cluster::endpoint::{Endpoint, Prepared, client};
-use crate::cluster::request::Request;
-use crate::cluster::write::{TransactionEnd, Write};
 use crate::handlers::context::{Context, Feature, Proposing};
+use crate::routing::endpoint::{Endpoint, Prepared, client};
+use crate::routing::request::Request;
+use crate::routing::write::{TransactionEnd, Write};
 
 pub(super) const ENDPOINTS: &[Endpoint<Pending>] =
     &[client!(EndTransaction => write async end, Messages, ended)];

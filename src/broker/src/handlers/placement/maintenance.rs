@@ -5,8 +5,8 @@ use quorumlog_config::node_id;
 use quorumlog_store::{Command, PlacementChange};
 
 use super::Placing;
-use crate::cluster::endpoint::{Endpoint, Prepared, admin};
-use crate::cluster::request::Request;
+use crate::routing::endpoint::{Endpoint, Prepared, admin};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Placing>] =
     &[admin!(SET_MAINTENANCE => write prepare, Admin(update_cluster))];
@@ -20,7 +20,7 @@ fn prepare(node: &Placing, request: &Request) -> Result<Prepared, Refusal> {
             "the field node must be an id such as n0, and begins must be true or false",
         );
     };
-    let view = node.cluster.group.view().borrow().clone();
+    let view = node.routing.group.view().borrow().clone();
     let change = if !begins {
         PlacementChange::EndMaintenance
     } else if !view.members.contains(&id) {

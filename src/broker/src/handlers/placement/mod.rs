@@ -20,7 +20,7 @@ use quorumlog_runtime::tasks::Tasks;
 
 pub(crate) use self::state::Placing;
 use super::context::Proposing;
-use crate::cluster::endpoint::Endpoint;
+use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Placing>]] = &[maintenance::ENDPOINTS];
 

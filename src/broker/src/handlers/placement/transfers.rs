@@ -40,7 +40,7 @@ pub(super) struct Observations {
 
 async fn step(node: &Proposing<Placing>, seen: &mut Observations) -> Result<bool, Refusal> {
     settle(node).await?;
-    let (group, maintenance) = (&node.cluster.group, node.store.nodes_in_maintenance());
+    let (group, maintenance) = (&node.routing.group, node.store.nodes_in_maintenance());
     let voters = group.view().borrow().voters.clone();
     let (preferred, conflict) = match preference(node, &voters) {
         Ok(preferred) => (preferred, None),
@@ -64,7 +64,7 @@ async fn step(node: &Proposing<Placing>, seen: &mut Observations) -> Result<bool
 
 /// Ends this leader's back-off once it has proved stable, so that its next restart costs no wait.
 async fn settle(node: &Proposing<Placing>) -> Result<(), Refusal> {
-    let (id, led_since) = (node.id(), node.cluster.group.view().borrow().led_since);
+    let (id, led_since) = (node.id(), node.routing.group.view().borrow().led_since);
     if led_since.elapsed() >= SETTLED_AFTER
         && node
             .store
@@ -89,7 +89,7 @@ fn preference(node: &Placing, voters: &[NodeId]) -> Result<Vec<NodeId>, Conflict
     if let Some(list) = changed {
         return placement::preference([list]);
     }
-    let nodes = node.cluster.names.data_nodes().into_iter();
+    let nodes = node.routing.names.data_nodes().into_iter();
     let settings = nodes
         .filter(|info| voters.contains(&info.node))
         .flat_map(|info| info.settings);
@@ -101,7 +101,7 @@ fn preference(node: &Placing, voters: &[NodeId]) -> Result<Vec<NodeId>, Conflict
 /// Collects the state of the nodes in `better`. Sends no request if there are none.
 async fn observe(node: &Placing, better: &[NodeId], seen: &mut Observations) -> Vec<Candidate> {
     let before = std::mem::take(seen);
-    seen.applied = Some(node.cluster.group.applied_index());
+    seen.applied = Some(node.routing.group.applied_index());
     if better.is_empty() {
         return Vec::new();
     }
@@ -129,7 +129,7 @@ async fn observe(node: &Placing, better: &[NodeId], seen: &mut Observations) -> 
     let candidate = |&id: &NodeId| Candidate {
         node: id,
         able_for: able_for(id),
-        has_given_way: node.cluster.group.connectivity().has_given_way(id),
+        has_given_way: node.routing.group.connectivity().has_given_way(id),
         backs_off: node
             .store
             .settings(|settings| settings.placement.backs_off(id, now_ms))
@@ -150,7 +150,7 @@ fn publish(node: &Placing, preferred: &[NodeId], obstacle: Option<String>) {
 /// within the shortest election timeout would not store its vote in time either.
 async fn hand_over(node: &Proposing<Placing>, to: NodeId) -> Result<(), Refusal> {
     let (group, record) = (
-        &node.cluster.group,
+        &node.routing.group,
         Command::Place(to, PlacementChange::Transfer),
     );
     node.proposer

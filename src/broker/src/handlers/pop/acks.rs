@@ -11,10 +11,10 @@ use quorumlog_store::{Command, CommandOutcome, WriteOutcome};
 
 use super::Pops;
 use super::rules::invisible_ms;
-use crate::cluster::endpoint::{Endpoint, Prepared, client};
-use crate::cluster::request::Request;
 use crate::handlers::context::errors::truncate_for_remark;
 use crate::handlers::pull::rules::check_queue;
+use crate::routing::endpoint::{Endpoint, Prepared, client};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
     client!(Ack => write acknowledge, State, finish),

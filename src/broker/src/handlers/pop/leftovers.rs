@@ -23,11 +23,11 @@ use quorumlog_store::{Command, DueRetries};
 
 use super::Pops;
 use super::retries::read;
-use crate::cluster::write::{Change, Messages, Write};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::schedule::Schedule;
 use crate::handlers::context::system_properties::reserved_value;
 use crate::handlers::pending::delivery;
+use crate::routing::write::{Change, Messages, Write};
 
 /// The time in ms that a retry waits for a pull, because its consumer may be restarting.
 const UNREAD_MS: i64 = 30_000;
@@ -47,7 +47,7 @@ type Move<'a> = (&'a Bytes, String);
 /// Returns whether any message has moved. A queue that cannot be read does not stop the rest.
 async fn round(node: &Proposing<Pops>) -> Result<bool, Refusal> {
     let (mut has_moved, mut failed) = (false, None);
-    let since = node.cluster.applied_point().position;
+    let since = node.routing.applied_point().position;
     for left in node.store.unread_pull_retries(MESSAGES_MAX) {
         if is_pulled(node, &left) {
             continue;

@@ -19,7 +19,7 @@ pub(crate) use self::receive::size::expected_bytes;
 pub(crate) use self::receive::{unmoved, watch_parked};
 pub(crate) use self::state::Pops;
 use super::context::Proposing;
-use crate::cluster::endpoint::Endpoint;
+use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Pops>]] = &[
     acks::ENDPOINTS,

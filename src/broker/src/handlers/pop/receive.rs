@@ -37,10 +37,6 @@ use super::claims::{NotBefore, QueueClaim, WaitQueue};
 use super::priority::Ranking;
 use super::renewal::holder_of;
 use super::rules::{self, PoppedMessage};
-use crate::cluster::endpoint::{Audience, Endpoint, client, needs};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::request::Request;
-use crate::cluster::router::PollClaim;
 use crate::handlers::clients::subscription::compile;
 use crate::handlers::context::errors::{no_room_for_offset, unreadable};
 use crate::handlers::context::long_poll::{ANY_QUEUE, LongPoll};
@@ -49,6 +45,10 @@ use crate::handlers::pull::read::TIME_LIMIT;
 use crate::handlers::pull::read_replica::recent_bytes;
 use crate::handlers::pull::rules::{check_access, check_queue};
 use crate::handlers::retention::offsets;
+use crate::routing::endpoint::{Audience, Endpoint, client, needs};
+use crate::routing::proposer::Proposer;
+use crate::routing::request::Request;
+use crate::routing::router::PollClaim;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
     Endpoint::pop(Audience::Client(needs::client), &|node, request| {
@@ -91,7 +91,7 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
     let mut has_waited = plan
         .ensure_offsets(&node.proposer, args.start_at_first)
         .await?;
-    let mut memory = request.response_memory(&node.cluster.limits);
+    let mut memory = request.response_memory(&node.routing.limits);
     // The future is boxed to keep a waiting pop small.
     if plan.lacks_retries()
         && let Some(mut response) =
@@ -155,7 +155,7 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
         let _counted = node.charge(Resource::PopInFlight, request, &pop.group, count)?;
         // A full response is the sign of a backlog.
         let is_full = messages.len() == limits.messages_max;
-        let _pending = is_full.then(|| node.cluster.limits.pacer.pending_pop());
+        let _pending = is_full.then(|| node.routing.limits.pacer.pending_pop());
         let popped = match propose_pop(node, request, &pop, selections, messages).await {
             Ok(popped) => popped,
             // An error pauses the client for 3 s. The empty response is true only if no copy of
@@ -227,7 +227,7 @@ async fn propose_pop(
         None => Command::Pop(pop.clone(), selections),
     };
     let begun = Instant::now();
-    let diagnose = |refusal| node.cluster.diagnose(refusal, begun);
+    let diagnose = |refusal| node.routing.diagnose(refusal, begun);
     let outcome = node.proposer.command(begun + REPLY_WITHIN, &command).await;
     let CommandOutcome::Popped(retries) = outcome.map_err(diagnose)? else {
         let why = "the forwarding node no longer awaits this pop";
@@ -249,7 +249,7 @@ async fn peek(node: &Pops, request: &Request, args: &PeekRequest) -> Outcome {
     let limits = rules::limits(args.max_messages)?;
     let plan = Plan::check(node, request, &args.source).await?;
     let unread = |queue| plan.unread(queue, limits);
-    let mut memory = request.response_memory(&node.cluster.limits);
+    let mut memory = request.response_memory(&node.routing.limits);
     loop {
         let mut queues: Vec<_> = plan.pop_now(0).all_queues().map(unread).collect();
         if let Some(ranking) = plan.ranking {
@@ -543,7 +543,7 @@ impl<'a> Plan<'a> {
     fn lacks_retries(&self) -> bool {
         self.node.store.is_protected(&self.source.group)
             && !self.source.orderly
-            && self.node.cluster.check_space(WriteKind::Messages).is_err()
+            && self.node.routing.check_space(WriteKind::Messages).is_err()
     }
 
     /// Returns a response with messages whose invisible time has ended, if there are any. They keep
@@ -656,17 +656,17 @@ impl<'a> Plan<'a> {
     async fn during_long_poll<T>(&self, work: impl Future<Output = Option<T>>) -> Option<T> {
         // A request that arrives during shutdown waits until its connection closes. An immediate
         // empty response would make the client poll in a tight loop.
-        let stopping = self.node.cluster.is_stopping();
-        let mut view = self.node.cluster.group.view();
+        let stopping = self.node.routing.is_stopping();
+        let mut view = self.node.routing.group.view();
         let deposed = async { drop(view.wait_for(|view| view.leader != Some(view.node)).await) };
         tokio::select! {
             biased;
             () = self.request.filter_changes() => None,
             done = work => done,
             () = sleep_until(self.until) => None,
-            () = self.node.cluster.stopping(), if !stopping => None,
+            () = self.node.routing.stopping(), if !stopping => None,
             () = deposed => None,
-            _ = self.node.cluster.becomes_outdated() => None,
+            _ = self.node.routing.becomes_outdated() => None,
         }
     }
 

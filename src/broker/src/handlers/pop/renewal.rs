@@ -21,10 +21,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Pops;
 use super::acks::queue_receipt;
-use crate::cluster::endpoint::{Endpoint, Prepared, client};
-use crate::cluster::request::Request;
 use crate::handlers::clients::consumer_list::all_members;
 use crate::handlers::context::Proposing;
+use crate::routing::endpoint::{Endpoint, Prepared, client};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
     client!(Renew => write renew, State, done),
@@ -104,7 +104,7 @@ pub(crate) async fn run(node: Proposing<Pops>) {
 /// Returns the holders that are not members of their groups. Only the leader finds any, so a new
 /// leader starts every absence anew.
 async fn absent_holders(node: &Pops) -> BTreeSet<(String, u64)> {
-    if !node.cluster.accepts(WriteKind::State) {
+    if !node.routing.accepts(WriteKind::State) {
         return BTreeSet::new();
     }
     let mut holders = node.store.holders();

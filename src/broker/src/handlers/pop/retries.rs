@@ -24,14 +24,14 @@ use tokio::time::Instant;
 
 use super::Pops;
 use super::acks::decoded_receipt;
-use crate::cluster::endpoint::{Endpoint, Prepared, client};
-use crate::cluster::request::Request;
-use crate::cluster::write::{Change, Messages, Write};
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::context::schedule::Schedule;
 use crate::handlers::context::system_properties::reserved_value;
 use crate::handlers::context::{Proposing, key_search};
 use crate::handlers::pending::delivery::{self, PIPELINE, POLL_INTERVAL};
+use crate::routing::endpoint::{Endpoint, Prepared, client};
+use crate::routing::request::Request;
+use crate::routing::write::{Change, Messages, Write};
 
 pub(super) const ENDPOINTS: &[Endpoint<Pops>] =
     &[client!(DeadLetter => write async dead_letter, State, dead_lettered)];
@@ -92,8 +92,8 @@ fn warn_about_full_groups(node: &Pops) -> bool {
 /// Requeues some due messages of every queue, and then proposes the trim that waited for them.
 /// Returns `true` if more messages may be due. A queue that cannot be read does not stop the rest.
 async fn round(node: &Proposing<Pops>) -> Result<bool, Refusal> {
-    let has_space = node.cluster.accepts(WriteKind::Messages);
-    let has_headroom = node.cluster.accepts(WriteKind::State);
+    let has_space = node.routing.accepts(WriteKind::Messages);
+    let has_headroom = node.routing.accepts(WriteKind::State);
     if has_space {
         node.rounds.clear();
     }
@@ -147,7 +147,7 @@ pub(super) async fn read(node: &Pops, due: &DueRetries) -> Result<Option<Vec<Byt
         store.messages_at_offsets(&topic, queue, &offsets, PIPELINE.bytes_max, host)
     });
     let read = read.await?;
-    let is_purged = node.cluster.group.reader().first_position() > node.store.trimmed();
+    let is_purged = node.routing.group.reader().first_position() > node.store.trimmed();
     if is_purged && !read.as_ref().is_ok_and(|messages| !messages.is_empty()) {
         return Ok(None);
     }

@@ -8,7 +8,7 @@ mod send_rules;
 mod state;
 
 pub(crate) use self::state::Produce;
-use crate::cluster::endpoint::Endpoint;
+use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Produce>]] =
     &[reply::ENDPOINTS, send::ENDPOINTS, send_back::ENDPOINTS];

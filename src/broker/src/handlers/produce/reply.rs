@@ -9,12 +9,11 @@ use quorumlog_api::{
 use quorumlog_protocol::message::{Properties, property, push_property};
 use quorumlog_protocol::names::{REGION, reply_topic};
 
-use super::Produce;
-use super::send_rules as rules;
-use crate::cluster::endpoint::{Endpoint, client, needs};
-use crate::cluster::request::Request;
+use super::{Produce, send_rules as rules};
 use crate::handlers::clients::registry::call;
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::routing::endpoint::{Endpoint, client, needs};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Produce>] =
     &[client!(Reply => read async deliver, NodeOfClient)];
@@ -35,7 +34,7 @@ async fn deliver(node: &Produce, request: &Request, ReplyRequest(reply): &ReplyR
     let may_read = |caller: &Caller| node.check_message(caller, &topic, needs::READ).is_ok();
     let Some(producer) = node.clients.registry().producer(id, may_read) else {
         let mut remark = format!("push reply message fail, channel of <{id}> not found.");
-        if node.cluster.authorizer.config.authorizes {
+        if node.routing.authorizer.config.authorizes {
             remark += &format!(" The requester needs Sub on Topic:{topic}.");
         }
         return Err(Cause::ClientNotFound.refusal(remark).not_here());

@@ -22,14 +22,14 @@ use smallvec::SmallVec;
 
 use super::send_rules::{self as rules, Destination, Hold, QueueChoice, Scanned};
 use super::{Produce, priority};
-use crate::cluster::endpoint::{Endpoint, Prepared, client, unexpected};
-use crate::cluster::request::Request;
-use crate::cluster::write::{Change, Message, Messages, Write};
 use crate::handlers::context::queue_limit;
 use crate::handlers::context::system_properties::{check_reserve, check_supported};
 use crate::handlers::context::topic_settings::template;
 use crate::handlers::naming::system_topics::delay_topic;
 use crate::handlers::pending::capacity;
+use crate::routing::endpoint::{Endpoint, Prepared, client, unexpected};
+use crate::routing::request::Request;
+use crate::routing::write::{Change, Message, Messages, Write};
 
 pub(super) const ENDPOINTS: &[Endpoint<Produce>] =
     &[client!(Send => write prepare, Messages, finish)];
@@ -70,7 +70,7 @@ pub(crate) fn admit(
     let mut guards = Vec::new();
     // An earlier copy of a retry may be committed, and has then been counted.
     if !request.is_retry {
-        let rate = &node.cluster.limits.send_rate;
+        let rate = &node.routing.limits.send_rate;
         rate.admit(request.caller.owner(), || messages.body_bytes())?;
         guards = capacity::admit(&node.pending, request, &messages)?;
         if !ensure.is_empty() {
@@ -79,7 +79,7 @@ pub(crate) fn admit(
     }
     // A retry is checked too, because its earlier copy may not have reached a leader.
     if !ensure.is_empty() {
-        let queues = queue_limit::charge(&node.cluster, request.caller.owner(), &ensure)?;
+        let queues = queue_limit::charge(&node.routing, request.caller.owner(), &ensure)?;
         guards.push(Box::new(queues));
     }
     Ok(Write {

@@ -12,10 +12,10 @@ use quorumlog_store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcom
 use super::Produce;
 use super::send::{admit, ensure_dlq};
 use super::send_rules::{self as rules, Destination, Hold};
-use crate::cluster::endpoint::{Endpoint, Prepared, client};
-use crate::cluster::request::Request;
-use crate::cluster::write::{Messages, Write};
 use crate::handlers::context::system_properties::reserved_value;
+use crate::routing::endpoint::{Endpoint, Prepared, client};
+use crate::routing::request::Request;
+use crate::routing::write::{Messages, Write};
 
 pub(super) const ENDPOINTS: &[Endpoint<Produce>] =
     &[client!(SendBack => write async prepare, State, finish)];

@@ -17,11 +17,11 @@ use quorumlog_protocol::permission::{PERM_INHERIT, PERM_READ_WRITE, PERM_WRITE};
 use quorumlog_store::format::entry::RECORD_PREFIX_BYTES;
 use quorumlog_store::{SubscriptionGroupConfig, TopicConfig};
 
-use crate::cluster::proposer::WRITE_BYTES_MAX;
 use crate::handlers::context::attributes::message_types;
 use crate::handlers::context::system_properties::{
     check_reserve, check_supported, missing_feature,
 };
+use crate::routing::proposer::WRITE_BYTES_MAX;
 
 /// The most messages in a batch. A batch is applied in one piece, which must not delay the lease.
 const BATCH_MESSAGES_MAX: usize = 32_768;

@@ -8,11 +8,11 @@ use quorumlog_protocol::names;
 use quorumlog_protocol::pop::{Mode, QueryAssignment, RequestMode};
 
 use super::Pulls;
-use crate::cluster::endpoint::{Endpoint, client};
-use crate::cluster::request::Request;
 use crate::handlers::clients::consumer_list::all_members;
 use crate::handlers::context::long_poll::ANY_QUEUE;
 use crate::handlers::naming::read_queues;
+use crate::routing::endpoint::{Endpoint, client};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pulls>] =
     &[client!(QueryAssignment => read async query, FreshOrSlave)];

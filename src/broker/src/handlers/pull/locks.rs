@@ -9,10 +9,10 @@ use quorumlog_store::format::command::QueueId;
 use quorumlog_store::{Command, CommandOutcome, Store, WriteOutcome};
 
 use super::Pulls;
-use crate::cluster::endpoint::{Endpoint, Prepared, client, unexpected};
-use crate::cluster::request::Request;
-use crate::cluster::write::Write;
 use crate::handlers::clients::registry::check_name;
+use crate::routing::endpoint::{Endpoint, Prepared, client, unexpected};
+use crate::routing::request::Request;
+use crate::routing::write::Write;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pulls>] = &[
     client!(Lock => write lock, State, locked),

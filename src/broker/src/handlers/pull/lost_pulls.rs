@@ -46,10 +46,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::rules::{Obstacle, RunningInfo, Topic};
 use super::reconnections::{Watch, key_of};
 use super::{Pulls, offsets};
-use crate::cluster::endpoint::needs;
-use crate::cluster::request::Request;
 use crate::handlers::clients::registry;
 use crate::handlers::naming::has_other_groups;
+use crate::routing::endpoint::needs;
+use crate::routing::request::Request;
 
 /// The pause before each attempt. A client that has noticed its loss repeats all pulls within it.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);
@@ -104,7 +104,7 @@ pub(crate) fn observe(node: &Arc<Pulls>, request: &Request) {
         let registered = node.clients.registry().registered(group, topic);
         registered.is_push && !registered.broadcasting
     };
-    let registrations = &node.cluster.limits.registrations;
+    let registrations = &node.routing.limits.registrations;
     let charge = || registrations.acquire(caller.owner(), WATCH_BYTES + group.len() as u64);
     let Some(Ok(_permit)) = is_candidate.then(charge) else {
         return;
@@ -128,7 +128,7 @@ pub(crate) fn observe(node: &Arc<Pulls>, request: &Request) {
             group: group.clone(),
             first_queue: key_of(topic, queue),
         };
-        node.cluster
+        node.routing
             .tasks
             .spawn_finite("wakeup of a consumer", consumer.run());
     }
@@ -272,7 +272,7 @@ impl Consumer {
         let answer = registry::call(&*self.channel, command, Instant::now() + ANSWER_WITHIN);
         let reply = answer.await?.ok()?.into_reply()?;
         let parse = async { RunningInfo::parse(&reply.body) };
-        self.node.cluster.limits.pacer.paced(parse).await
+        self.node.routing.limits.pacer.paced(parse).await
     }
 
     /// Checks that some queue of the consumer has had no pull on this connection, and that a
@@ -305,8 +305,8 @@ impl Consumer {
             is_shared.push(others.ok_or(Obstacle::NotServing)?);
         }
         // A commit shows that a leader answers queries, and that the state below is current.
-        let barrier = node.cluster.read_barrier(Instant::now() + REPLY_WITHIN);
-        if barrier.await.is_err() || node.cluster.is_stopping() {
+        let barrier = node.routing.read_barrier(Instant::now() + REPLY_WITHIN);
+        if barrier.await.is_err() || node.routing.is_stopping() {
             return Err(Obstacle::NotServing);
         }
         let topics = names.iter().zip(is_shared);
@@ -337,7 +337,7 @@ impl Consumer {
         let is_reset = |queue| node.store.pending_reset(group, name, queue).is_some();
         Topic {
             is_shared,
-            may_query: node.cluster.authorizer.check(&self.caller, rule).is_ok(),
+            may_query: node.routing.authorizer.check(&self.caller, rule).is_ok(),
             has_offsets: queues
                 .clone()
                 .all(|queue| offsets::is_known(node, &query(queue))),

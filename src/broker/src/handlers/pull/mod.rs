@@ -13,7 +13,7 @@ pub(super) mod rules;
 mod state;
 
 pub(crate) use self::state::Pulls;
-use crate::cluster::endpoint::Endpoint;
+use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Pulls>]] = &[
     assignment::ENDPOINTS,

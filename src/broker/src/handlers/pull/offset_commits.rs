@@ -22,8 +22,8 @@ use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::Cluster;
-use crate::cluster::request::Request;
+use crate::routing::Routing;
+use crate::routing::request::Request;
 
 /// The maximum number of queues with an open write. The offsets of further queues are dropped.
 const OPEN_MAX: usize = 1024;
@@ -42,7 +42,7 @@ struct Key {
 }
 
 pub(crate) struct PullOffsets {
-    cluster: Cluster,
+    routing: Routing,
     /// Writes are submitted under this lock, which fixes their order.
     table: Mutex<Table>,
 }
@@ -109,13 +109,13 @@ impl Table {
 }
 
 impl PullOffsets {
-    pub fn new(cluster: Cluster) -> Arc<PullOffsets> {
+    pub fn new(routing: Routing) -> Arc<PullOffsets> {
         let table = Mutex::default();
-        Arc::new(PullOffsets { cluster, table })
+        Arc::new(PullOffsets { routing, table })
     }
 
     fn stored(&self, key: &Key) -> Option<i64> {
-        self.cluster
+        self.routing
             .store
             .consumer_offset(&key.group, &key.topic, key.queue)
     }
@@ -138,7 +138,7 @@ impl PullOffsets {
         let commit = Commit {
             connection: (request.forwarded_by, request.caller.address),
             at: Instant::now(),
-            point: self.cluster.applied_point(),
+            point: self.routing.applied_point(),
         };
         let mut table = self.table.lock();
         table.sweep(commit.at);
@@ -158,7 +158,7 @@ impl PullOffsets {
         let commits = self.table.lock().validated.get(&key).copied();
         let may_overtake = |commit: &Commit| commit.may_overtake(pull, pulled_after);
         let is_overtaken = commits.iter().flatten().any(may_overtake);
-        (is_overtaken || pulled_after.term != self.cluster.applied_point().term)
+        (is_overtaken || pulled_after.term != self.routing.applied_point().term)
             && !sabotage::on(Sabotage::LatePullOffset)
     }
 
@@ -179,7 +179,7 @@ impl PullOffsets {
             table.open.insert(key.clone(), None);
             let written = self.submit(request);
             let writes = self.clone().write_successors(key.clone(), written);
-            self.cluster.tasks.spawn_finite("commit offsets", writes);
+            self.routing.tasks.spawn_finite("commit offsets", writes);
         } else {
             return;
         }
@@ -188,14 +188,14 @@ impl PullOffsets {
 
     fn submit(&self, request: Request) -> oneshot::Receiver<Outcome> {
         let (sender, outcome) = oneshot::channel();
-        self.cluster.submit(request, Box::new(sender));
+        self.routing.submit(request, Box::new(sender));
         outcome
     }
 
     /// Pauses leave half of the open writes to other queues.
     fn may_pause(&self, key: &Key) -> bool {
         let behind = |offset| {
-            self.cluster
+            self.routing
                 .store
                 .messages_from(&key.topic, key.queue, offset)
         };

@@ -12,11 +12,11 @@ use quorumlog_store::{Command, CommandOutcome, Store, WriteOutcome};
 use super::Pulls;
 use super::read_replica::recent_bytes;
 use super::reconnections::{Watch, key_of};
-use crate::cluster::endpoint::{Endpoint, Prepared, client};
-use crate::cluster::request::Request;
-use crate::cluster::write::Write;
 use crate::handlers::context::errors::{truncate_for_remark, unreadable};
 use crate::handlers::retention::offsets::admit_commit;
+use crate::routing::endpoint::{Endpoint, Prepared, client};
+use crate::routing::request::Request;
+use crate::routing::write::Write;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pulls>] = &[
     client!(QueryOffset => read async consumer_offset, FreshRead).refusing(&refuse_consumer_offset),
@@ -188,10 +188,10 @@ fn refuse_consumer_offset(node: &Pulls, request: &Request, refusal: Refusal) -> 
     }
     let meaning = error_meaning(sdk.language, sdk.version);
     let may_be_stale = meaning == ErrorMeaning::NoOffsetEvenOnTimeout
-        || node.cluster.leadership().is_certainly_lost();
-    let known = if node.cluster.has_no_master() {
+        || node.routing.leadership().is_certainly_lost();
+    let known = if node.routing.has_no_master() {
         offset_without_master(node, args)
-    } else if node.cluster.serves_site() {
+    } else if node.routing.serves_site() {
         let bounds = node.store.queue_bounds(&args.topic, args.queue);
         let first = bounds.map(|(first, _)| first);
         // Fault injection: skips the messages that the group has not consumed.

@@ -3,8 +3,8 @@
 use quorumlog_api::PullRequest;
 
 use super::Pulls;
-use crate::cluster::request::Request;
-use crate::cluster::router::PollClaim;
+use crate::routing::request::Request;
+use crate::routing::router::PollClaim;
 
 /// Waits until the queue of a pull no longer ends at `next`, or until its offset is reset. Pulls do
 /// not compete for messages, so they need no claim.

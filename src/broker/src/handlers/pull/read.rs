@@ -21,12 +21,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Pulls;
 use super::rules::{check, check_access, limits, response as to_response};
-use crate::cluster::Freshness;
-use crate::cluster::endpoint::{Endpoint, client};
-use crate::cluster::request::Request;
 use crate::handlers::clients::subscription::{filter_of, may_serve_unfiltered};
 use crate::handlers::context::errors::no_room_for_offset;
 use crate::handlers::context::{QueueRead, Unserved};
+use crate::routing::Freshness;
+use crate::routing::endpoint::{Endpoint, client};
+use crate::routing::request::Request;
 
 /// The time limit of a pull, not counting its long poll.
 pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ pub(crate) fn commit_offset(node: &Pulls, request: &Request) {
     let from = request.caller.address;
     // The point is read first. Otherwise it could include a reset or a deletion that the checks
     // below have missed, and apply would not drop the outdated offset.
-    let pulled_after = node.cluster.applied_point();
+    let pulled_after = node.routing.applied_point();
     let is_valid = check_port(request).is_ok()
         && check(pull, store.group(group), store.topic(topic), from).is_ok();
     if is_valid && store.pending_reset(group, topic, queue).is_none() {
@@ -87,7 +87,7 @@ fn check_port(request: &Request) -> Result<(), Refusal> {
 async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
     check_port(request)?;
     // A system group exists without having been created, so tools can read without a majority.
-    if !node.cluster.is_detached()
+    if !node.routing.is_detached()
         && let Err(refusal) = node.ensure_group(&pull.group, request).await
         && !is_system_group(&pull.group)
     {
@@ -95,8 +95,8 @@ async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
     }
     // This precedes the checks, because the retry topic may not exist before retries move there.
     if node.store.is_switch_to_pull(&pull.group, &pull.topic)
-        && !node.cluster.leadership().is_lost()
-        && !node.cluster.is_detached()
+        && !node.routing.leadership().is_lost()
+        && !node.routing.is_detached()
     {
         // The future is boxed to keep the future of an ordinary pull small.
         Box::pin(switch_to_pull(node, request, pull)).await;
@@ -108,7 +108,7 @@ async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
     }
     // The future is boxed to keep the future of an ordinary pull small.
     if waits_for_replication(node, request, pull)
-        && !Box::pin(node.cluster.reaches_read_index(request.long_poll())).await
+        && !Box::pin(node.routing.reaches_read_index(request.long_poll())).await
     {
         return Ok(retry_immediately(node, &plan, pull.offset));
     }
@@ -136,7 +136,7 @@ async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
     found.next = resumed.unwrap_or(found.next);
     // The first offset of a queue never decreases, so the master has deleted these messages too. An
     // offset beyond the end may be valid at the master.
-    if found.status == PullStatus::OffsetTooSmall && node.cluster.is_detached() {
+    if found.status == PullStatus::OffsetTooSmall && node.routing.is_detached() {
         return Ok(respond(node, &plan, found));
     }
     Err(Refusal::NotHere(Box::new(Ok(redirect(node, &plan, found)))))
@@ -147,12 +147,12 @@ async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
 /// The offset may come from the leader. If its pulls were forwarded, the consumer would stay ahead,
 /// and each message would cross the link twice. The catch-up after a start is too long for a wait.
 fn waits_for_replication(node: &Pulls, request: &Request, pull: &PullRequest) -> bool {
-    if request.long_poll().is_zero() || !node.cluster.serves_site() {
+    if request.long_poll().is_zero() || !node.routing.serves_site() {
         return false;
     }
     let bounds = node.store.queue_bounds(&pull.topic, pull.queue);
     let end = bounds.map_or(0, |(_, end)| end);
-    pull.offset > end && node.cluster.verdict().local_reads.is_ok()
+    pull.offset > end && node.routing.verdict().local_reads.is_ok()
 }
 
 /// Refuses a pull if a limit would reject the consumer's first commit in the queue.
@@ -186,12 +186,12 @@ fn check_growth(
     resource: Resource,
     amount: u64,
 ) -> Result<(), Refusal> {
-    let quota = node.cluster.limits.stored(resource);
+    let quota = node.routing.limits.stored(resource);
     if amount == 0 || quota.admits_any_owner(amount) {
         return Ok(());
     }
     // Only the leader knows the client's share.
-    let leader = node.cluster.leadership().leader();
+    let leader = node.routing.leadership().leader();
     if leader.is_some_and(|leader| leader != node.id()) {
         let remark = format!("{} is nearly reached", resource.key());
         return Err(Refusal::Busy(remark).not_here());
@@ -209,7 +209,7 @@ async fn switch_to_pull(node: &Pulls, request: &Request, pull: &PullRequest) {
         topic: pull.topic.to_string(),
     };
     let deadline = request.deadline.min(request.arrived + REPLY_WITHIN);
-    if let Err(error) = node.cluster.write(&command, deadline).await {
+    if let Err(error) = node.routing.write(&command, deadline).await {
         tracing::debug!(%error, "cannot record that a POP group has switched to pull");
     }
 }
@@ -234,7 +234,7 @@ fn redirect(node: &Pulls, plan: &Plan, found: PullResponse) -> ClientResponse {
 
 /// Validates a pull in RocketMQ's order of checks and selects its filter.
 fn plan(node: &Pulls, pull: &PullRequest, request: &Request) -> Result<Plan, Refusal> {
-    let may_lack_group = node.cluster.has_no_master() || node.cluster.serves_site();
+    let may_lack_group = node.routing.has_no_master() || node.routing.serves_site();
     let group = if may_lack_group || is_system_group(&pull.group) {
         node.group_or_new(&pull.group).ok()
     } else {
@@ -319,15 +319,15 @@ async fn follow_reset(
     plan: &Plan,
 ) -> Result<Option<ClientResponse>, Refusal> {
     let (group, topic, queue) = (&pull.group, &pull.topic, pull.queue);
-    if node.store.pending_reset(group, topic, queue).is_none() || node.cluster.is_detached() {
+    if node.store.pending_reset(group, topic, queue).is_none() || node.routing.is_detached() {
         return Ok(None);
     }
     // This node may not have applied the end of the reset yet. The futures are boxed to keep the
     // future of an ordinary pull small.
     let deadline = Instant::now() + REPLY_WITHIN;
-    match Box::pin(node.cluster.read_barrier(deadline)).await {
+    match Box::pin(node.routing.read_barrier(deadline)).await {
         // A remote replica passes no barrier for as long as it lags.
-        Err(refusal) if node.cluster.serves_site() => return Err(refusal.not_here()),
+        Err(refusal) if node.routing.serves_site() => return Err(refusal.not_here()),
         passed => passed?,
     }
     let Some((offset, notified)) = node.store.pending_reset(group, topic, queue) else {
@@ -342,7 +342,7 @@ async fn follow_reset(
         offset,
         arrived,
     };
-    Box::pin(node.cluster.write(&command, deadline)).await?;
+    Box::pin(node.routing.write(&command, deadline)).await?;
     let moved = PullResponse {
         status: PullStatus::OffsetReset,
         next: offset,
@@ -360,7 +360,7 @@ async fn read(
     from: i64,
     bytes_max: usize,
 ) -> Result<PullResponse, Refusal> {
-    let mut memory = request.response_memory(&node.cluster.limits);
+    let mut memory = request.response_memory(&node.routing.limits);
     let queue = plan.queue;
     let mut read = QueueRead {
         topic: plan.topic.clone(),
@@ -431,7 +431,7 @@ async fn long_poll(
     let poll = node.long_polls.register(&plan.topic, plan.queue);
     // A pull that arrives during shutdown waits until its connection closes. An immediate empty
     // response would make the client poll in a tight loop.
-    let stopping = node.cluster.is_stopping();
+    let stopping = node.routing.is_stopping();
     while Instant::now() < until {
         let grown = poll.grown();
         if let Some(moved) = follow_reset(node, pull, plan).await? {
@@ -454,10 +454,10 @@ async fn long_poll(
         tokio::select! {
             () = grown => {}
             () = sleep_until(until) => break,
-            () = node.cluster.stopping(), if !stopping => {
+            () = node.routing.stopping(), if !stopping => {
                 return Ok(retry_immediately(node, plan, from));
             }
-            cause = node.cluster.becomes_outdated() => {
+            cause = node.routing.becomes_outdated() => {
                 return match cause {
                     // The client's next pull is forwarded to the leader.
                     Freshness::NotServing if request.channel.is_some() => {
@@ -474,7 +474,7 @@ async fn long_poll(
 /// Ends a pull with a final read. Messages are always returned, but an empty result is returned
 /// only if this node's state is current.
 async fn final_read(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> Outcome {
-    let is_current = node.cluster.becomes_current(FRESHNESS_WAIT).await;
+    let is_current = node.routing.becomes_current(FRESHNESS_WAIT).await;
     let found = read(node, request, plan, from, request.bytes_max_after_wait()).await?;
     if found.status == PullStatus::Found || is_current {
         Ok(respond(node, plan, found))
@@ -487,8 +487,8 @@ async fn final_read(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> 
 fn unconfirmed(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> Outcome {
     let remark = "this node cannot confirm that it has the latest messages";
     let refusal = Refusal::Busy(remark.to_string());
-    let refusal = node.cluster.diagnose(refusal, request.arrived);
-    let leader = node.cluster.leadership().leader();
+    let refusal = node.routing.diagnose(refusal, request.arrived);
+    let leader = node.routing.leadership().leader();
     if request.channel.is_none() || leader.is_none_or(|leader| leader == node.id()) {
         Err(refusal)
     } else if request.long_poll().is_zero() {

@@ -10,7 +10,7 @@ use quorumlog_raft::Role;
 use quorumlog_store::SubscriptionGroupConfig;
 
 use super::Pulls;
-use crate::cluster::Freshness;
+use crate::routing::Freshness;
 
 /// The memory of the machine or container in bytes, or 0 if it is unknown.
 static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| machine_memory_bytes().unwrap_or(0));
@@ -26,7 +26,7 @@ pub(crate) fn recent_bytes(config: &Config) -> u64 {
 impl Pulls {
     /// Returns whether consumers should move to another node.
     fn is_leaving(&self) -> bool {
-        self.cluster.is_stopping() || self.store.nodes_in_maintenance().contains(&self.id())
+        self.routing.is_stopping() || self.store.nodes_in_maintenance().contains(&self.id())
     }
 
     /// Returns the `suggestWhichBrokerId` that directs a consumer's next pull to the leader.
@@ -35,7 +35,7 @@ impl Pulls {
     /// 0 is the old leader. With `slaveReadEnable`, the result is then this node's own broker id,
     /// or the new leader's id if this node is leaving.
     pub(crate) fn suggested_broker(&self) -> u64 {
-        let view = self.cluster.group.view();
+        let view = self.routing.group.view();
         let view = view.borrow();
         if !self.config.slave_read
             || !view.leader_changed
@@ -68,7 +68,7 @@ impl Pulls {
         offset: i64,
     ) -> u64 {
         // Routes list a blocked leader only as broker 0.
-        if self.cluster.has_no_master() && !self.cluster.group.is_blocked_by_witness() {
+        if self.routing.has_no_master() && !self.routing.group.is_blocked_by_witness() {
             let bounds = self.store.queue_bounds(topic, queue);
             let has_more = bounds.is_some_and(|(_, end)| offset < end);
             return if has_more { self.config.broker_id() } else { 0 };
@@ -97,13 +97,13 @@ impl Pulls {
     /// Returns the broker ids of the in-sync followers that serve reads. A follower can report only
     /// itself.
     fn serving_followers(&self) -> Vec<u64> {
-        if self.cluster.group.view().borrow().role != Role::Leader {
+        if self.routing.group.view().borrow().role != Role::Leader {
             let stays = !self.is_leaving();
-            let serves = stays && matches!(self.cluster.freshness(), Freshness::Current);
+            let serves = stays && matches!(self.routing.freshness(), Freshness::Current);
             return Vec::from_iter(serves.then(|| self.config.broker_id()));
         }
-        let in_sync = &self.cluster.acks.in_sync() - &self.store.nodes_in_maintenance();
-        let nodes = self.cluster.names.data_nodes().into_iter();
+        let in_sync = &self.routing.acks.in_sync() - &self.store.nodes_in_maintenance();
+        let nodes = self.routing.names.data_nodes().into_iter();
         let followers = nodes.filter(|node| {
             node.node != self.id() && node.slave_read && in_sync.contains(&node.node)
         });

@@ -29,7 +29,7 @@ impl Pulls {
         retention: Arc<Retention>,
     ) -> Self {
         Pulls {
-            offsets: PullOffsets::new(context.cluster.clone()),
+            offsets: PullOffsets::new(context.routing.clone()),
             reconnections: Reconnections::new(),
             context,
             clients,

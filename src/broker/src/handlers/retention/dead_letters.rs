@@ -14,11 +14,11 @@ use quorumlog_store::KeptLetters;
 use quorumlog_store::format::pop::{Expected, Requeue};
 
 use super::Retention;
-use crate::cluster::write::{Change, Messages, Write};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::copy_forward::{Candidates, budget, segments_to_copy};
 use crate::handlers::pending::delivery::{self, PIPELINE};
+use crate::routing::write::{Change, Messages, Write};
 
 /// The decision about the dead letters in the oldest segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -23,12 +23,12 @@ use super::fence::Ticket;
 use super::hindrance::Hindrance;
 use super::limits::CommonLimits;
 use super::{Retention, offsets};
-use crate::cluster::endpoint::Prepared;
-use crate::cluster::write::Write;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::copy_forward::{self, Candidates, Planner};
 use crate::handlers::pending::{capacity, delivery};
+use crate::routing::endpoint::Prepared;
+use crate::routing::write::Write;
 
 /// The maximum number of losses that one round logs.
 const LOGGED_LOSSES_MAX: usize = 20;
@@ -65,12 +65,12 @@ pub(crate) async fn run(node: Proposing<Retention>) {
     loop {
         sleep(node.config.retention.interval).await;
         node.effect.save(&node).await;
-        let result = match node.cluster.group.gate(WriteKind::Reclaim) {
+        let result = match node.routing.group.gate(WriteKind::Reclaim) {
             Err(LogRefusal::WitnessFull) => Err(Refusal::WitnessFull),
             Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) => {
                 Ok(Progress::HeldBack(Hindrance::NoSpace))
             }
-            _ if !node.cluster.accepts(WriteKind::Reclaim) => Ok(Progress::Complete),
+            _ if !node.routing.accepts(WriteKind::Reclaim) => Ok(Progress::Complete),
             _ => round(&node, &mut planner).await,
         };
         let (hindrance, why) = match result {
@@ -85,7 +85,7 @@ pub(crate) async fn run(node: Proposing<Retention>) {
         }
         last_error = why;
         logged_ms = log_losses(&node, logged_ms);
-        let available = node.cluster.group.disk_available();
+        let available = node.routing.group.disk_available();
         capacity::set_disk_limit(&node.pending, log_bytes(&node), available);
     }
 }
@@ -135,7 +135,7 @@ async fn reducible_usage(node: &Retention) -> u8 {
     if !is_purged(node) {
         return 0;
     }
-    let (percent, keys) = (node.cluster.group.disk_percent(), &node.live().retention);
+    let (percent, keys) = (node.routing.group.disk_percent(), &node.live().retention);
     if keys.force_enabled
         && percent > keys.forced_percent
         && !node.effect.permits_forced_deletion(node).await
@@ -146,7 +146,7 @@ async fn reducible_usage(node: &Retention) -> u8 {
 }
 
 async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Progress, Refusal> {
-    if node.cluster.group.reader().first_position() > node.store.trimmed()
+    if node.routing.group.reader().first_position() > node.store.trimmed()
         && let Some(command) = node
             .blocking(Store::trim_purged)
             .await?
@@ -213,7 +213,7 @@ async fn without_deletion(node: &Retention, is_due: bool) -> Result<Progress, Re
         let holders = node.blocking(Store::groups_holding_the_log);
         let holders = holders.await?.map_err(unreadable)?;
         (!holders.is_empty()).then_some(Hindrance::Unread(holders))
-    } else if node.cluster.check_space(WriteKind::Messages).is_err() && is_purged(node) {
+    } else if node.routing.check_space(WriteKind::Messages).is_err() && is_purged(node) {
         match node.deletion_effect() {
             DeletionEffect::Frees => Some(Hindrance::NothingDue),
             _ => Some(Hindrance::FreesNothing),
@@ -257,7 +257,7 @@ impl Target {
 }
 
 fn term(node: &Retention) -> u64 {
-    node.cluster.group.view().borrow().term
+    node.routing.group.view().borrow().term
 }
 
 /// Deletes segments up to `target`, as far as one round of copies permits. The segments up
@@ -270,7 +270,7 @@ async fn delete_up_to(
 ) -> Result<Progress, Refusal> {
     let wanted = target.position;
     // The disk reserve holds only one round of copies, so the previous round must free its space.
-    let lacks_space = || !node.cluster.accepts(WriteKind::Messages) && !is_purged(node);
+    let lacks_space = || !node.routing.accepts(WriteKind::Messages) && !is_purged(node);
     let room = if lacks_space() {
         Room::NONE
     } else {
@@ -438,7 +438,7 @@ impl Room {
 
     /// Takes only a part of the free space, because clients keep writing and popping.
     fn of(node: &Retention) -> Room {
-        let (group, reserve) = (&node.cluster.group, node.config.disk_reserve);
+        let (group, reserve) = (&node.routing.group, node.config.disk_reserve);
         Room {
             spare: group.disk_available() / 4,
             reserved: group.disk_free().min(reserve).saturating_sub(reserve / 2) / 2,

@@ -121,7 +121,7 @@ pub(super) struct EffectWatch(Mutex<Observations>);
 impl EffectWatch {
     /// Continues with the saved shortfall, if there is one. Blocks on the file system.
     pub fn load(node: &Context) -> EffectWatch {
-        let group = &node.cluster.group;
+        let group = &node.routing.group;
         let bytes = read_file(&*group.env().files, &node.config.dir.join(FILE));
         let saved: Option<Saved> = serde_json::from_slice(&bytes.unwrap_or_default()).ok();
         let valid = saved.filter(|saved| saved.first_position == group.reader().first_position());
@@ -150,7 +150,7 @@ impl EffectWatch {
 
     fn observe(&self, node: &Context) -> DeletionEffect {
         let mut seen = self.0.lock();
-        let group = &node.cluster.group;
+        let group = &node.routing.group;
         let (freed, free) = (group.reader().freed(), group.disk_free());
         if freed != seen.freed {
             let latest = freed.since(seen.freed);
@@ -167,7 +167,7 @@ impl EffectWatch {
     /// Saves a shortfall that holds back forced deletion, and removes one that has ended.
     pub async fn save(&self, node: &Context) {
         let holds_back = self.verdict(node) != DeletionEffect::Frees && is_purged(node);
-        let first_position = node.cluster.group.reader().first_position();
+        let first_position = node.routing.group.reader().first_position();
         let (shortfall, saved_for) = {
             let seen = self.0.lock();
             (
@@ -184,7 +184,7 @@ impl EffectWatch {
             _ => return,
         };
         self.0.lock().saved_for = saved.map(|saved| saved.first_position);
-        let files = node.cluster.group.env().files.clone();
+        let files = node.routing.group.env().files.clone();
         let path = node.config.dir.join(FILE);
         if let Ok(Err(error)) = node.blocking(move |_| write(&*files, &path, saved)).await {
             tracing::warn!(%error, "cannot update the file {FILE} in the data directory");
@@ -210,7 +210,7 @@ impl EffectWatch {
 }
 
 fn is_forced(node: &Context) -> bool {
-    node.cluster.group.own_disk_percent() > node.live().retention.forced_percent
+    node.routing.group.own_disk_percent() > node.live().retention.forced_percent
 }
 
 /// Returns whether the voters on which a deletion has no effect are a majority. Their usage alone
@@ -226,17 +226,17 @@ async fn frees(node: &Context, voter: NodeId) -> bool {
         #[serde(default)]
         deletion_effect: DeletionEffect,
     }
-    let cluster = &node.cluster;
-    if cluster.group.connectivity().connected_at(voter).is_none() {
+    let routing = &node.routing;
+    if routing.group.connectivity().connected_at(voter).is_none() {
         return true;
     }
-    let report = cluster.report_of::<Reported>(voter, VERDICT_TIMEOUT).await;
+    let report = routing.report_of::<Reported>(voter, VERDICT_TIMEOUT).await;
     report.is_some_and(|report| report.deletion_effect == DeletionEffect::Frees)
 }
 
 /// Returns whether this node has deleted the files of all trimmed segments.
 pub(super) fn is_purged(node: &Context) -> bool {
-    let reader = node.cluster.group.reader();
+    let reader = node.routing.group.reader();
     let oldest = reader.segment_at(reader.first_position());
     oldest.is_some_and(|(_, end)| end > node.store.trimmed()) && !reader.is_deleting()
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorumlog_api::Refusal;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
-use crate::cluster::write::Guard;
+use crate::routing::write::Guard;
 
 /// Returns the refusal of a write that [`Fence::admit_protection`] has not admitted.
 pub(super) fn deletion_in_progress() -> Refusal {

@@ -86,7 +86,7 @@ pub(super) struct VoterLimits {
 
 /// Returns no voter for a node that cannot be elected.
 pub(super) fn other_data_voters(node: &Context) -> Vec<NodeId> {
-    let view = node.cluster.group.view();
+    let view = node.routing.group.view();
     let view = view.borrow();
     let voters = view
         .voters
@@ -142,11 +142,11 @@ impl VoterLimits {
             .lock()
             .get(&voter)
             .map(|report| report.connected_at);
-        let current = node.cluster.group.connectivity().connected_at(voter);
+        let current = node.routing.group.connectivity().connected_at(voter);
         let Some(connected_at) = current.filter(|_| current != known) else {
             return;
         };
-        let response = node.cluster.report_of(voter, REPORT_TIMEOUT);
+        let response = node.routing.report_of(voter, REPORT_TIMEOUT);
         if let Some(ReportedLimits { retention: limits }) = response.await {
             self.reports.lock().insert(
                 voter,
@@ -167,7 +167,7 @@ impl VoterLimits {
         let announcements = node.store.nodes();
         for voter in other_data_voters(node) {
             let report = self.reports.lock().get(&voter).copied();
-            let connected_at = node.cluster.group.connectivity().connected_at(voter);
+            let connected_at = node.routing.group.connectivity().connected_at(voter);
             // A connected voter counts only with its report, because a full disk can keep its new
             // limits out of the log.
             if connected_at.is_none()

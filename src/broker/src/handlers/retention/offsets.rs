@@ -31,11 +31,11 @@ use quorumlog_store::{
 use super::Retention;
 use super::fence::deletion_in_progress;
 use super::skipped::{Key, Unmatched};
-use crate::cluster::write::{Guard, Write};
 use crate::handlers::clients::subscription::{SubscriptionData, filter_hash, is_by_tag};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::delivery;
+use crate::routing::write::{Guard, Write};
 
 /// The most reads for one group and topic in a round. Each tests up to 4,096 tags, or 1 MiB of
 /// messages for an SQL92 filter.
@@ -251,7 +251,7 @@ async fn unmatched(
 /// Returns whether a peer knows a member or a filter that this node lacks. A node that has just
 /// started has not received all heartbeats, and any node can miss one.
 async fn peers_disagree(node: &Retention, group: &str, topic: &str, filter: u64) -> bool {
-    let lists = node.cluster.connection_lists(group, Some(topic)).await;
+    let lists = node.routing.connection_lists(group, Some(topic)).await;
     let members = node.clients.registry().members(group);
     lists.iter().any(|list| {
         let mut clients = list["connectionSet"].as_array().into_iter().flatten();

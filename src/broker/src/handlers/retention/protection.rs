@@ -17,10 +17,10 @@ use tokio::time::timeout;
 
 use super::fence::deletion_in_progress;
 use super::{Retention, offsets};
-use crate::cluster::PEER_QUERY_TIMEOUT;
-use crate::cluster::write::Write;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::support::{self, Capability};
+use crate::routing::PEER_QUERY_TIMEOUT;
+use crate::routing::write::Write;
 
 /// The interval at which every node looks for the groups that hold the log.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -83,7 +83,7 @@ pub(crate) fn admit(
     if transition == Transition::Release || (before.is_some() && after.is_none()) {
         write.kind = WriteKind::Reclaim;
     }
-    node.cluster.check_space(write.kind)?;
+    node.routing.check_space(write.kind)?;
     Ok(write)
 }
 
@@ -109,10 +109,10 @@ pub(crate) fn confirm(node: &Retention, group: &str) -> Result<(), Refusal> {
 pub(super) async fn watch(node: Proposing<Retention>) {
     loop {
         let _ = timeout(WATCH_INTERVAL, node.has_protected.notified()).await;
-        if node.cluster.accepts(WriteKind::State) {
-            node.cluster.backlog.reset();
+        if node.routing.accepts(WriteKind::State) {
+            node.routing.backlog.reset();
         }
-        if node.cluster.accepts(WriteKind::Reclaim)
+        if node.routing.accepts(WriteKind::Reclaim)
             && let Err(error) = offsets::repair_all(&node).await
         {
             tracing::debug!(%error, "cannot repair the offsets of the protected groups");
@@ -123,11 +123,11 @@ pub(super) async fn watch(node: Proposing<Retention>) {
                 report.older_nodes = support::nodes_without(&node, Capability::KeepUnread);
             }
             report.holding.truncate(NAMED_MAX);
-            node.cluster.backlog.set_holders(holders);
+            node.routing.backlog.set_holders(holders);
             *node.protection.write() = report;
         }
         let advice = leaders_advice(&node, is_tight).await;
-        node.cluster.backlog.set_advice(advice);
+        node.routing.backlog.set_advice(advice);
     }
 }
 
@@ -145,7 +145,7 @@ async fn find_holders(
     };
     let found = find().await?;
     if !found.0.holding.is_empty()
-        && node.cluster.accepts(WriteKind::Reclaim)
+        && node.routing.accepts(WriteKind::Reclaim)
         && let Some(oldest) = node.store.segment_ends().0.first().copied()
         && offsets::skip_unmatched(node, &found.0.holding, oldest).await
     {
@@ -160,13 +160,13 @@ async fn leaders_advice(node: &Retention, is_tight: bool) -> Option<String> {
     struct Reported {
         space_advice: Option<String>,
     }
-    let cluster = &node.cluster;
-    let is_needed = cluster.backlog.take_refusals() || is_tight;
-    match cluster.leadership().leader()? {
+    let routing = &node.routing;
+    let is_needed = routing.backlog.take_refusals() || is_tight;
+    match routing.leadership().leader()? {
         leader if leader == node.id() => node.space_advice(),
         _ if !is_needed => None,
         leader => {
-            let report = cluster.report_of::<Reported>(leader, PEER_QUERY_TIMEOUT);
+            let report = routing.report_of::<Reported>(leader, PEER_QUERY_TIMEOUT);
             report.await?.space_advice
         }
     }
@@ -206,7 +206,7 @@ fn beyond_oldest(store: &Store) -> Position {
 }
 
 fn is_tight(node: &Retention) -> bool {
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     group.own_disk_percent() > node.live().retention.expired_percent
         || group.disk_available() < beyond_oldest(&node.store) / TIGHT_DIVISOR
 }

@@ -44,7 +44,7 @@ fn usage(store: &Store, resource: Resource, name: Option<&str>, now_ms: i64) -> 
 
 /// Recounts all quotas every second, and a single quota after many writes. Never returns.
 pub(crate) async fn run(node: Proposing<Retention>) {
-    let limits = &node.cluster.limits;
+    let limits = &node.routing.limits;
     let mut resources = Resource::STORED.to_vec();
     let mut next_round = Instant::now();
     loop {

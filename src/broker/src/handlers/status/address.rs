@@ -49,7 +49,7 @@ impl AddressWatch {
         let Some(address) = node.config.group_address.as_ref().filter(|_| is_checked) else {
             return;
         };
-        let group = &node.cluster.group;
+        let group = &node.routing.group;
         let connector = Connector::new(group.env().net.clone(), PROBE_TIMEOUT);
         loop {
             let expected = Expected {

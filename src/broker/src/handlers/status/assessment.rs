@@ -9,7 +9,7 @@ use quorumlog_client::status::{
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::slow_nodes;
-use crate::cluster::clock::SKEW_WARNING_MS;
+use crate::routing::clock::SKEW_WARNING_MS;
 
 /// The longest time for which a response to the leader shows that a connected replica runs, in ms.
 const SLOW_RESPONSE_MS_MAX: u64 = 10_000;

@@ -15,7 +15,7 @@ use quorumlog_client::status::{Backlog, NodeReport, Replica};
 use quorumlog_raft::NodeId;
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, PEER_QUERY_TIMEOUT};
+use crate::routing::{PEER_QUERY_TIMEOUT, Routing};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MIB: u64 = 1 << 20;
@@ -31,8 +31,8 @@ pub(super) struct WitnessSpace {
 pub(super) type WitnessSpaces = Arc<Mutex<BTreeMap<NodeId, WitnessSpace>>>;
 
 /// Keeps `spaces` up to date until the Raft group stops.
-pub(super) async fn poll(cluster: Cluster, spaces: WitnessSpaces) {
-    let mut view = cluster.group.view();
+pub(super) async fn poll(routing: Routing, spaces: WitnessSpaces) {
+    let mut view = routing.group.view();
     while view
         .wait_for(|view| !view.witnesses.is_empty())
         .await
@@ -41,7 +41,7 @@ pub(super) async fn poll(cluster: Cluster, spaces: WitnessSpaces) {
         let witnesses = view.borrow().witnesses.clone();
         spaces.lock().retain(|node, _| witnesses.contains(node));
         for witness in witnesses {
-            if let Some(space) = ask(&cluster, witness).await {
+            if let Some(space) = ask(&routing, witness).await {
                 spaces.lock().insert(witness, space);
             }
         }
@@ -49,8 +49,8 @@ pub(super) async fn poll(cluster: Cluster, spaces: WitnessSpaces) {
     }
 }
 
-async fn ask(cluster: &Cluster, witness: NodeId) -> Option<WitnessSpace> {
-    let report: NodeReport = cluster.report_of(witness, PEER_QUERY_TIMEOUT).await?;
+async fn ask(routing: &Routing, witness: NodeId) -> Option<WitnessSpace> {
+    let report: NodeReport = routing.report_of(witness, PEER_QUERY_TIMEOUT).await?;
     Some(WitnessSpace {
         end_position: report.end_position,
         available_bytes: report.witness?.available_bytes,

@@ -27,14 +27,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn start(node: &Arc<Reporting>, tasks: &Tasks) {
     // No script runs beside a simulated node.
-    if node.cluster.group.env().writer == WriterMode::Thread {
+    if node.routing.group.env().writer == WriterMode::Thread {
         tasks.spawn("read the backup's status", poll(node.clone()));
     }
 }
 
 async fn poll(node: Arc<Reporting>) {
     loop {
-        let env = node.cluster.group.env();
+        let env = node.routing.group.env();
         let files = env.files.clone();
         let dir = node.config.dir.clone();
         let read_both = move || {

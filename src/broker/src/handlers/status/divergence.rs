@@ -19,8 +19,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Describes both histories for each member that this node refuses, by that member's name.
 pub(super) fn forks(node: &Context) -> BTreeMap<String, String> {
-    let names = &node.cluster.names;
-    let forks = node.cluster.group.forks().borrow().clone();
+    let names = &node.routing.names;
+    let forks = node.routing.group.forks().borrow().clone();
     let entry = |fork: &Fork| {
         let text = format!(
             "The logs differ from entry {} on: {} has {}, and {} has {}.",
@@ -65,7 +65,7 @@ fn audit_text(fork: &Fork) -> String {
 /// Begins one offset epoch for each other history that this node meets, unless another leader has
 /// done so. Consumers may remember offsets of that history, and would skip new messages.
 pub(crate) async fn run(node: Arc<Reporting>) {
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     let mut forks = group.forks();
     let (mut met, mut due) = (BTreeSet::new(), Vec::new());
     while !sabotage::on(Sabotage::ForkWithoutEpoch) {

@@ -21,14 +21,14 @@ use std::sync::Arc;
 use quorumlog_runtime::tasks::Tasks;
 
 pub use self::state::Reporting;
-use crate::cluster::endpoint::Endpoint;
+use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Reporting>]] =
     &[report::ENDPOINTS, runtime_info::ENDPOINTS];
 
 pub(super) fn start_tasks(node: Arc<Reporting>, tasks: &Tasks) {
     tasks.spawn_finite("record forks", divergence::run(node.clone()));
-    let poll = backlog::poll(node.cluster.clone(), node.witness_spaces.clone());
+    let poll = backlog::poll(node.routing.clone(), node.witness_spaces.clone());
     tasks.spawn_finite("poll the witnesses", poll);
     backup::start(&node, tasks);
     let watcher = node.clone();

@@ -27,8 +27,8 @@ pub(super) async fn seconds(
     if missing.is_empty() {
         return Some(0.0);
     }
-    let now_ms = node.cluster.clock.is_known().then(|| node.log_time_ms())?;
-    let group = &node.cluster.group;
+    let now_ms = node.routing.clock.is_known().then(|| node.log_time_ms())?;
+    let group = &node.routing.group;
     let reader = group.reader();
     let read = async {
         let turn = node.lag_reads.clone().acquire_owned().await;

@@ -23,9 +23,9 @@ use tokio::sync::Semaphore;
 
 use super::assessment::assess;
 use super::{Reporting, address, backlog, backup, divergence, remedy, replica_lag, warnings};
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::names::NodeNames;
 use crate::handlers::context::Context;
+use crate::routing::endpoint::{Audience, Endpoint, Placement};
+use crate::routing::names::NodeNames;
 
 pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
     RequestKind::NodeReport,
@@ -80,25 +80,25 @@ fn name(node: NodeId) -> String {
 
 /// Builds this node's report.
 pub async fn of_node(node: &Reporting) -> NodeReport {
-    let cluster = &node.cluster;
-    let status = cluster.group.status().await;
-    let metrics = cluster.stats.metrics.get();
+    let routing = &node.routing;
+    let status = routing.group.status().await;
+    let metrics = routing.stats.metrics.get();
     let members = status.replicas.iter();
     let replicas = join_all(members.map(|member| replica(node, &status, member))).await;
-    let standing = cluster.group.standing().map(|now| now.borrow().clone());
-    let send_results = cluster.stats.send_results.by_status().into_iter();
+    let standing = routing.group.standing().map(|now| now.borrow().clone());
+    let send_results = routing.stats.send_results.by_status().into_iter();
     let leads = status.role == Role::Leader;
-    let connectivity = cluster.group.connectivity();
-    let data_nodes = cluster.names.data_nodes().into_iter();
-    let verdict = cluster.verdict();
-    let speeds = cluster.group.speeds();
+    let connectivity = routing.group.connectivity();
+    let data_nodes = routing.names.data_nodes().into_iter();
+    let verdict = routing.verdict();
+    let speeds = routing.group.speeds();
     let dead_letters = node.store.dead_letter_counts();
     let mut report = NodeReport {
-        label: cluster.names.of(status.node),
+        label: routing.names.of(status.node),
         web: metrics.map(|metrics| metrics.address.to_string()),
         started_ms: node.boot_ms,
-        clock_skew_ms: cluster.clock.skew_ms(),
-        serves_reads: verdict.serves_reads(cluster.freshness(), leads),
+        clock_skew_ms: routing.clock.skew_ms(),
+        serves_reads: verdict.serves_reads(routing.freshness(), leads),
         ready: verdict.has_caught_up,
         // A leader that has just been killed is still active for one lease, but has no connection.
         active_leader: connectivity
@@ -106,10 +106,10 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
             .or(connectivity
                 .active_leader()
                 .filter(|leader| connectivity.callers().contains(leader)))
-            .map(|leader| cluster.names.of(leader)),
+            .map(|leader| routing.names.of(leader)),
         is_left_behind: verdict.local_reads.is_err(),
-        has_write_stream: cluster.has_pass(),
-        lacks_slaves: cluster.acks.lacks_slaves(),
+        has_write_stream: routing.has_pass(),
+        lacks_slaves: routing.acks.lacks_slaves(),
         replicas,
         dead_letters: dead_letters.iter().map(|(_, count)| count).sum(),
         dead_letter_groups: dead_letters.len() as u64,
@@ -119,10 +119,10 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
         space_advice: node.retention.space_advice(),
         messages_in: node.store.stored_total().count.messages,
         messages_out: node.traffic.served_total().messages,
-        refused: cluster.stats.send_results.failures(),
-        outages: cluster.downtime.outages(),
+        refused: routing.stats.send_results.failures(),
+        outages: routing.downtime.outages(),
         master_slave: node.config.is_master_slave(),
-        in_sync: leads.then(|| cluster.acks.in_sync().len()),
+        in_sync: leads.then(|| routing.acks.in_sync().len()),
         send_results: send_results
             .map(|(name, count)| (name.into(), count))
             .collect(),
@@ -130,7 +130,7 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
             .map(|metrics| metrics.send_latencies())
             .unwrap_or_default(),
         setting_changes: node.store.setting_changes(),
-        in_sync_changes: cluster.acks.changes(),
+        in_sync_changes: routing.acks.changes(),
         addresses: data_nodes.map(|node| node.address).collect(),
         promotion: standing
             .as_ref()
@@ -145,11 +145,11 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
         total_replicas: node.config.acks.total,
         output_bytes_per_second: speeds.output,
         has_slow_disk: speeds.has_slow_disk,
-        forwards_slowly: cluster.forwards_slowly(),
-        has_given_way: cluster.group.has_given_way(),
+        forwards_slowly: routing.forwards_slowly(),
+        has_given_way: routing.group.has_given_way(),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
-        ..with_placement(node, of_process(&node.config, &cluster.group, &status))
+        ..with_placement(node, of_process(&node.config, &routing.group, &status))
     };
     report.not_ready = verdict.writes.err().map(|why| report.record(why.coded()));
     add_findings(node, standing, &mut report);
@@ -173,8 +173,8 @@ fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeR
     let conflicts = conflicts(node, standing).into_iter();
     report.conflicts = conflicts.map(|why| report.record(why)).collect();
     if report.master_slave {
-        for member in node.cluster.group.others().into_iter().chain([node.id()]) {
-            report.reasons.push(node.cluster.names.coded(member));
+        for member in node.routing.group.others().into_iter().chain([node.id()]) {
+            report.reasons.push(node.routing.names.coded(member));
         }
     }
 }
@@ -187,7 +187,7 @@ fn with_placement(node: &Reporting, mut report: NodeReport) -> NodeReport {
     }
     let maintenance = maintenance(node);
     let client = node
-        .cluster
+        .routing
         .stats
         .last_client
         .within(ClientRequest::LONG_POLL_MAX);
@@ -203,7 +203,7 @@ fn with_placement(node: &Reporting, mut report: NodeReport) -> NodeReport {
 
 fn maintenance(node: &Context) -> BTreeMap<String, u64> {
     let led_ms = node
-        .cluster
+        .routing
         .group
         .view()
         .borrow()
@@ -225,7 +225,7 @@ fn conflicts(node: &Reporting, standing: Option<Standing>) -> Vec<Reason> {
     let mut conflicts: Vec<_> = of_brokers.map(reasons::broker_conflict).collect();
     let of_names = node.name_conflicts.read().values().min().cloned();
     conflicts.extend(of_names.map(reasons::name_conflict));
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     conflicts.extend(super::generations::conflicts(
         &group.name(),
         &group.fencing(),
@@ -292,27 +292,27 @@ fn of_raft(status: &Status) -> NodeReport {
 }
 
 async fn replica(node: &Reporting, status: &Status, replica: &ReplicaStatus) -> Replica {
-    let cluster = &node.cluster;
-    let in_sync = cluster.acks.in_sync();
-    let lag_bytes = replica.matched.map(|_| cluster.group.lag(replica.node));
+    let routing = &node.routing;
+    let in_sync = routing.acks.in_sync();
+    let lag_bytes = replica.matched.map(|_| routing.group.lag(replica.node));
     let lag_seconds = replica_lag::seconds(node, replica.matched, status.appended).await;
-    let catch_up_time = cluster.group.catch_up_time(replica.node);
-    let view = cluster.group.view();
+    let catch_up_time = routing.group.catch_up_time(replica.node);
+    let view = routing.group.view();
     let is_witness = view.borrow().witnesses.contains(&replica.node);
     let space = node.witness_spaces.lock().get(&replica.node).copied();
     let log = status.first_position..status.end_position;
-    let speed = cluster.group.speeds().replicas.get(&replica.node).copied();
+    let speed = routing.group.speeds().replicas.get(&replica.node).copied();
     // A remote replica has its own limit.
     let slow = speed.filter(|speed| speed.is_slow && !speed.gains && !is_remote(replica.node));
     Replica {
         wait_ms: speed.map(|speed| speed.wait.as_millis() as u64),
         bytes_per_second: speed.map(|speed| speed.bytes_per_second),
         is_slow: slow.is_some(),
-        is_awaited: cluster.acks.awaited().contains(&replica.node),
+        is_awaited: routing.acks.awaited().contains(&replica.node),
         has_slow_link: slow.is_some_and(|speed| speed.has_slow_link),
         name: name(replica.node),
-        label: cluster.names.of(replica.node),
-        address: cluster
+        label: routing.names.of(replica.node),
+        address: routing
             .names
             .announced(replica.node)
             .map(|info| info.address),
@@ -345,14 +345,14 @@ fn promotion(node: &Context, standing: &Standing) -> Promotion {
 
 /// Returns the reason why this node, as the leader, currently rejects sends.
 fn refusal(node: &Context) -> Option<Reason> {
-    match node.cluster.check_accepts_sends() {
+    match node.routing.check_accepts_sends() {
         Err(Refusal::NotLeader { .. }) => {
-            Some(reasons::leader_changing(node.cluster.names.leader_title()))
+            Some(reasons::leader_changing(node.routing.names.leader_title()))
         }
         Err(Refusal::NoQuorum(detail)) => Some(reasons::too_few_replicas(detail)),
         Err(Refusal::WitnessFull) => Some(reasons::blocked_by_witness()),
         Err(full @ (Refusal::DiskFull { .. } | Refusal::ReplicasFull)) => Some(reasons::no_space(
-            node.cluster.backlog.explain(full).to_string(),
+            node.routing.backlog.explain(full).to_string(),
         )),
         Err(refusal) => Some(reasons::other(refusal.to_string())),
         Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => {
@@ -365,9 +365,9 @@ fn refusal(node: &Context) -> Option<Reason> {
 /// Collects the reports of all members. Waits at most 500 ms for the other nodes.
 pub(crate) async fn of_group(node: &Reporting) -> GroupReport {
     let request = ClientRequest::NodeReport(NodeReportRequest);
-    let cluster = &node.cluster;
-    let reports = collect(cluster.ask_peers(request).await, of_node(node).await);
-    of_members(&node.config, &cluster.group, Some(&cluster.names), &reports)
+    let routing = &node.routing;
+    let reports = collect(routing.ask_peers(request).await, of_node(node).await);
+    of_members(&node.config, &routing.group, Some(&routing.names), &reports)
 }
 
 /// Decodes the reports of the peers, and appends this node's report.

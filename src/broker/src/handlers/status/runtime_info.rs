@@ -18,8 +18,8 @@ use quorumlog_runtime::env::random::process_id;
 use quorumlog_store::TransactionScope;
 
 use super::{Reporting, report, runtime_keys};
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
-use crate::cluster::request::Request;
+use crate::routing::endpoint::{Audience, Endpoint, Placement, admin_read, needs};
+use crate::routing::request::Request;
 
 pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
     RequestKind::Admin(code::GET_BROKER_RUNTIME_INFO),
@@ -32,7 +32,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
 )];
 
 async fn runtime_info_of(node: &Reporting, request: &Request) -> Result<Reply, Refusal> {
-    let status = node.cluster.group.status().await;
+    let status = node.routing.group.status().await;
     let mut table = process_table(&node.config, node.boot_ms, &status);
     add_node_keys(node, &mut table);
     // Drills poll twenty times per second and record every reply, so they request a brief table.
@@ -67,18 +67,18 @@ fn add_node_keys(node: &Reporting, table: &mut BTreeMap<String, String>) {
         "runtime",
         format_uptime(node.system_time_ms() - node.boot_ms),
     );
-    let active = node.cluster.accepts(WriteKind::Messages);
+    let active = node.routing.accepts(WriteKind::Messages);
     put("brokerActive", active.to_string());
     // These settings determine which guarantees a drill may check on this node.
     put("slaveReadEnable", node.config.slave_read.to_string());
     put("brokerDeduplication", node.config.deduplicate.to_string());
-    let outages = node.cluster.downtime.outages();
+    let outages = node.routing.downtime.outages();
     let seconds = outages.map(|outages| outages.seconds().to_string());
     put("secondsWithoutWrites", seconds.unwrap_or_default());
-    let results = node.cluster.stats.send_results.by_status().into_iter();
+    let results = node.routing.stats.send_results.by_status().into_iter();
     let results = results.map(|(status, count)| format!("{status}={count}"));
     put("sendResults", results.collect::<Vec<_>>().join(";"));
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     put("formatLevel", group.level().to_string());
     put("formatLevelMax", group.level_max().to_string());
     if group.view().borrow().role == Role::Leader {
@@ -90,7 +90,7 @@ fn add_node_keys(node: &Reporting, table: &mut BTreeMap<String, String>) {
         put("slaveFallBehind", behind.unwrap_or_default().to_string());
         put(
             "inSyncReplicas",
-            node.cluster.acks.in_sync().len().to_string(),
+            node.routing.acks.in_sync().len().to_string(),
         );
     }
     #[cfg(feature = "testing")]
@@ -100,9 +100,9 @@ fn add_node_keys(node: &Reporting, table: &mut BTreeMap<String, String>) {
         put("testLabels", topics.join(","));
         put("testEntries", state.entries.to_string());
     }
-    put("inSyncChanges", node.cluster.acks.changes().join("; "));
+    put("inSyncChanges", node.routing.acks.changes().join("; "));
     put("settingChanges", node.store.setting_changes().join("; "));
-    let nodes = node.cluster.names.data_nodes().into_iter();
+    let nodes = node.routing.names.data_nodes().into_iter();
     let nodes = nodes.map(|node| format!("{}={}", NodeName(node.node), node.address));
     put("raftAddresses", nodes.collect::<Vec<_>>().join(";"));
     put("timerCongestNum", node.store.pending_timers().to_string());

@@ -58,7 +58,7 @@ pub(crate) async fn run(node: Arc<Reporting>) {
             now.map_or(0, |now| now.num_days_from_ce()),
         );
         if (number * SAMPLE_EVERY.as_secs()).is_multiple_of(60) {
-            node.cluster.stats.send_times.end_minute();
+            node.routing.stats.send_times.end_minute();
         }
     }
 }
@@ -73,7 +73,7 @@ pub(crate) async fn of(node: &Reporting, status: &Status) -> Values {
         ),
         (
             "remainHowManyDataToFlush",
-            &size(node.cluster.group.reader().unsynced_bytes()),
+            &size(node.routing.group.reader().unsynced_bytes()),
         ),
         ("remainHowManyDataToCommit", &size(0)),
     ]);
@@ -103,7 +103,7 @@ pub(crate) async fn of(node: &Reporting, status: &Status) -> Values {
 fn totals(node: &Reporting) -> Values {
     let (stored, served) = (node.store.stored_total().count, node.traffic.served_total());
     let [yesterday, today] = node.traffic.day_starts();
-    let results = node.cluster.stats.send_results.by_status();
+    let results = node.routing.stats.send_results.by_status();
     values(&[
         ("msgPutTotalYesterdayMorning", &yesterday.stored),
         ("msgPutTotalTodayMorning", &today.stored),
@@ -167,7 +167,7 @@ fn rates(node: &Reporting) -> Values {
 }
 
 fn times(node: &Reporting) -> Values {
-    let sends = &node.cluster.stats.send_times;
+    let sends = &node.routing.stats.send_times;
     let counted = sends.last_minute();
     values(&[
         ("putMessageDistributeTime", &distribution(&counted)),
@@ -207,7 +207,7 @@ fn quantile(counted: &[(u64, u32)], part: f64) -> u64 {
 }
 
 fn disk(node: &Reporting) -> Values {
-    let Ok(disk) = Space::of(&*node.cluster.group.env().files, &node.config.dir) else {
+    let Ok(disk) = Space::of(&*node.routing.group.env().files, &node.config.dir) else {
         return Values::new();
     };
     let ratio = format!("{:.4}", disk.used as f64 / disk.size().max(1) as f64);

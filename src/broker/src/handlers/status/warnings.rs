@@ -22,13 +22,13 @@ const CONFLICTS_NAMED_MAX: usize = 5;
 
 /// Returns the findings of this node that do not affect the group's health.
 pub(super) fn of_node(node: &Context, leads: bool) -> Vec<Reason> {
-    let gauges = node.cluster.limits.gauges();
+    let gauges = node.routing.limits.gauges();
     let mut warnings: Vec<_> = gauges
         .filter_map(|gauge| of_limit(node, gauge, leads))
         .collect();
-    let group = &node.cluster.group;
+    let group = &node.routing.group;
     warnings.extend(generations::warnings(&group.name(), &group.fencing()));
-    for failed in node.cluster.stats.one_way_results.failures() {
+    for failed in node.routing.stats.one_way_results.failures() {
         let is_recent = failed
             .age_ms
             .is_some_and(|ms| Duration::from_millis(ms) < RECENT);
@@ -82,7 +82,7 @@ pub(crate) fn fill(node: &Context, gauge: &Gauge, leads: bool) -> Option<f64> {
         Resource::AutoCreatedGroups => leads && node.live().auto_create_group,
         other => leads || !Resource::STORED.contains(&other),
     };
-    (applies && gauge.limit < u64::MAX).then(|| node.cluster.limits.fill(gauge.resource))
+    (applies && gauge.limit < u64::MAX).then(|| node.routing.limits.fill(gauge.resource))
 }
 
 fn of_limit(node: &Context, gauge: &Gauge, leads: bool) -> Option<Reason> {
@@ -107,7 +107,7 @@ pub(super) fn deletes_forcibly(node: &Context) -> bool {
     let latest = *node.forced_deletion.read();
     let keys = &node.live().retention;
     latest.is_some_and(|at| at.elapsed() < RECENT)
-        && node.cluster.group.disk_percent() > keys.expired_percent.min(keys.forced_percent)
+        && node.routing.group.disk_percent() > keys.expired_percent.min(keys.forced_percent)
 }
 
 /// Adds forced deletion to a verdict.

@@ -22,8 +22,8 @@ use tokio::time::sleep;
 
 use super::report;
 use super::runtime_info::process_table;
-use crate::cluster::consistency::verdict::has_caught_up;
-use crate::cluster::witness::{ask_peers, not_served, serve_peer};
+use crate::routing::consistency::verdict::has_caught_up;
+use crate::routing::witness::{ask_peers, not_served, serve_peer};
 
 /// The number of seconds over which the growth of the tail is measured.
 const GROWTH_SECONDS: usize = 30;

@@ -17,7 +17,7 @@ async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
     let (server, mut own) = prepared().await;
     own.topic("nobodys").await;
     drop(own);
-    let (store, group) = (&server.node.store, &server.node.cluster.group);
+    let (store, group) = (&server.node.store, &server.node.routing.group);
     until("the system topics exist", || {
         store.topic("TBW102").is_some()
     })
@@ -154,6 +154,6 @@ async fn a_proxy_header_sets_the_client_address_only_from_a_trusted_load_balance
         let mut garbled = behind(&server, LOCAL_CALLER, Listener::Broker, header).await;
         let read = timeout(TIMEOUT, garbled.stream.read_u8()).await;
         assert!(read.unwrap().is_err());
-        server.node.cluster.group.shutdown().await;
+        server.node.routing.group.shutdown().await;
     }
 }

@@ -23,7 +23,7 @@ use super::group::{Group, Mode};
 use super::refusals::with_topic;
 use super::routes::{message_reference, valid};
 use super::*;
-use crate::cluster::endpoint::Handler;
+use crate::routing::endpoint::Handler;
 
 pub(super) const UNKNOWN: &str = "unknown";
 
@@ -449,7 +449,7 @@ async fn execute(case: &Case, group: &Group, fault: Fault) -> String {
             let end_fault = async || {
                 if fault == Fault::LeaderChange {
                     let successor = group.others[0].node.id();
-                    let raft = &leader.node.cluster.group;
+                    let raft = &leader.node.routing.group;
                     raft.transfer_to(successor).await.unwrap();
                 }
                 links.reset();

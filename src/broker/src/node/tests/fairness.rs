@@ -24,7 +24,7 @@ async fn a_consumer_that_does_not_read_delays_no_write() {
     producer
         .call(code::SEND_MESSAGE, &send, &"x".repeat(3 << 20))
         .await;
-    server.node.cluster.set_window_max(64);
+    server.node.routing.set_window_max(64);
 
     // The response to the pull fills the socket before the send-backs have read their message.
     let (mut consumer, mut flood) = (client_at(&server, 1), client_at(&server, 2));
@@ -129,7 +129,7 @@ async fn the_window_bounds_the_outcomes_of_pipelined_resets() {
 async fn only_a_full_pop_holds_back_sends_and_only_until_its_response() {
     for (messages_max, pending) in [("2", 1), ("3", 0)] {
         let group = with_topic(Mode::DLedger, "").await;
-        let pacer = &group.leader.node.cluster.limits.pacer;
+        let pacer = &group.leader.node.routing.limits.pacer;
         let fields = [("attemptId", ""), ("maxMsgNums", messages_max)];
         let pop = with(code::POP_MESSAGE, &fields);
         // The first pop creates the offsets.
@@ -151,7 +151,7 @@ async fn only_a_full_pop_holds_back_sends_and_only_until_its_response() {
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_forwarded_query_ends_when_its_client_disconnects() {
     let group = with_topic(Mode::DLedger, "").await;
-    let limits = &group.follower.node.cluster.limits;
+    let limits = &group.follower.node.routing.limits;
     let is_waiting = || limits.fill(Resource::QueuedReads) > 0.0;
     let mut admin = group.follower.client();
     let topic = [("topic", "t")];

@@ -12,8 +12,8 @@ use quorumlog_protocol::body::stats::DeletedUnread;
 use quorumlog_protocol::codes::request;
 use quorumlog_protocol::message::JsonRecord;
 
-use crate::cluster::availability;
 use crate::handlers::{IDENTIFY, exchange};
+use crate::routing::availability;
 
 #[test]
 fn request_codes() {

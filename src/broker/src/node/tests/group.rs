@@ -37,7 +37,7 @@ impl Group {
         let mut nodes = join_all((0..count).map(start)).await;
         let has_joined = |(server, _): &(Server, _)| server.node.store.nodes().len() == count;
         until("all nodes have joined", || nodes.iter().all(has_joined)).await;
-        nodes.sort_by_key(|(server, _)| server.node.cluster.accepts(WriteKind::State));
+        nodes.sort_by_key(|(server, _)| server.node.routing.accepts(WriteKind::State));
         let by_address = |(server, links): &(Server, Links)| (server.peer_address(), links.clone());
         let all_links = nodes.iter().map(by_address).collect();
         let ((leader, _), (follower, links)) = (nodes.pop().unwrap(), nodes.pop().unwrap());
@@ -58,7 +58,7 @@ impl Group {
 
     /// Waits until another node has replaced the first leader, and returns that node.
     pub async fn successor(&self) -> &Server {
-        let leads = |server: &&Server| server.node.cluster.accepts(WriteKind::State);
+        let leads = |server: &&Server| server.node.routing.accepts(WriteKind::State);
         let find = || self.servers().skip(1).find(leads);
         until("another node is leader", || find().is_some()).await;
         find().unwrap()

@@ -29,7 +29,7 @@ async fn a_lock_needs_a_short_client_id_and_an_existing_group() {
         let holder = server.node.store.lock_holder(group, "t", 0);
         assert_eq!((granted, holder.is_some()), (group == "g", group == "g"));
     }
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
@@ -53,5 +53,5 @@ async fn oversized_fields_are_rejected_without_affecting_other_requests() {
         assert_eq!(refused.header.code, 29, "{:?}", refused.header.remark);
     }
     client.send("t", "A").await;
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }

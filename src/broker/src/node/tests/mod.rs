@@ -22,13 +22,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::Freshness;
-use crate::cluster::endpoint::{Audience, Endpoint, Endpoints, Placement, needs};
-use crate::cluster::request::Request;
-use crate::cluster::router::Router;
 use crate::handlers::Node;
 use crate::node::listeners::client_ports;
 use crate::node::{self, RunningNode, StartOptions};
+use crate::routing::Freshness;
+use crate::routing::endpoint::{Audience, Endpoint, Endpoints, Placement, needs};
+use crate::routing::request::Request;
+use crate::routing::router::Router;
 use crate::server::gateway::Gateway;
 use crate::server::listener::serve;
 use crate::server::remoting::{Arrival, FrameOrigin, kind_of};
@@ -104,8 +104,8 @@ impl Server {
         let env = Env::in_memory(files.clone(), &net);
         let server = Server::launch(config, env, files, &net).await;
         until("the node is leader", || {
-            let cluster = &server.node.cluster;
-            cluster.accepts(WriteKind::State) && cluster.freshness() == Freshness::Current
+            let routing = &server.node.routing;
+            routing.accepts(WriteKind::State) && routing.freshness() == Freshness::Current
         })
         .await;
         server
@@ -432,7 +432,7 @@ async fn wait_commit_and_leave(server: Server, mut consumer: Client, mut produce
         .call(code::GET_CONSUMER_LIST_BY_GROUP, &list, "")
         .await;
     assert_eq!(empty.header.code, 1);
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 /// A Java program that sends the same `Message` object twice intends two messages, although both
@@ -449,7 +449,7 @@ async fn a_message_that_is_sent_again_is_stored_again() {
     }
     let ends = [0, 1].map(|queue| server.node.store.queue_bounds("t", queue));
     assert_eq!(ends, [Some((0, 10)), Some((0, 3))]);
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
@@ -484,7 +484,7 @@ async fn topic_configurations_are_returned_in_pages() {
     assert_eq!(&one, made);
     let none = client.call(code::GET_TOPIC_CONFIG, &[("topic", "absent")], "");
     assert_eq!(none.await.header.code, 17);
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
@@ -531,7 +531,7 @@ async fn consumers_are_notified_of_group_changes_and_lock_queues_exclusively() {
     one.note(&push);
     assert_eq!(one.notifications.len(), 5);
     assert_eq!(server.node.clients.registry().members("g"), ["c1"]);
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
@@ -564,7 +564,7 @@ async fn queue_offsets_timestamps_and_routes_can_be_queried() {
         .call(code::GET_EARLIEST_MSG_STORETIME, &queue, "")
         .await;
     let time = earliest.header.ext.required_i64("timestamp").unwrap();
-    let now = server.node.cluster.group.env().clock.wall_ms();
+    let now = server.node.routing.group.env().clock.wall_ms();
     assert!((now - time).abs() < 100, "{time}");
     let unknown = code::UPDATE_CONSUMER_OFFSET;
     assert_eq!(client.offset(unknown, &[("commitOffset", "1")]).await.0, 26);
@@ -589,7 +589,7 @@ async fn queue_offsets_timestamps_and_routes_can_be_queried() {
     assert_eq!(route("absent").await.0, 17);
     let unknown = naming.call(code::PULL_MESSAGE, &[], "").await;
     assert_eq!(unknown.header.code, 3);
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 static READ_STARTED: Notify = Notify::const_new();
@@ -611,10 +611,10 @@ static SLOW_READ: [Endpoint<Node>; 1] = [Endpoint::read(
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let server = Server::start().await;
-    let cluster = server.node.cluster.clone();
+    let routing = server.node.routing.clone();
     let routes = Endpoints::new(&[&SLOW_READ], &[]);
     let tasks = &server.running.tasks;
-    let observers = crate::cluster::router::Observers {
+    let observers = crate::routing::router::Observers {
         filter_change: |_, _| None,
         unmoved: |_, _| unreachable!("no filter changes"),
         admitted: |_, _| {},
@@ -622,10 +622,10 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
         parked: |_, _, _| unreachable!("the test has no long poll"),
         response_bytes: |_, _| Box::pin(async { None }),
     };
-    let router = Router::start(server.node.clone(), cluster, routes, observers, tasks);
+    let router = Router::start(server.node.clone(), routing, routes, observers, tasks);
     let address = "127.0.0.1:2";
     let port = server.net.bind(address.parse().unwrap()).unwrap();
-    let (access, limits) = (&server.node.config.access, &server.node.cluster.limits);
+    let (access, limits) = (&server.node.config.access, &server.node.routing.limits);
     let gateway = Arc::new(Gateway::for_test(access.clone(), limits.clone()));
     tokio::spawn(serve(
         port.listen().unwrap(),
@@ -636,7 +636,7 @@ async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let mut client = Client::new(server.net.dial(LOCAL_CALLER, address).unwrap());
     let asked = client.ask(code::GET_TOPIC_CONFIG, &[], "").await;
     READ_STARTED.notified().await;
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
     READ_RELEASED.notify_one();
     let reply = client.answer(asked).await;
     assert_eq!(reply.header.code, 2, "{:?}", reply.header.remark);
@@ -653,7 +653,7 @@ async fn a_blank_setting_restores_the_value_from_the_file() {
             assert_eq!(server.node.live().retention.hours, hours, "{text}");
         }
     }
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 mod access;

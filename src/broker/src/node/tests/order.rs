@@ -36,7 +36,7 @@ async fn the_second_of_two_pipelined_offset_commits_wins() {
         let stored = client.offset(code::QUERY_CONSUMER_OFFSET, &[]).await;
         assert_eq!(stored, (0, Some(second)), "round {round}");
     }
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,7 +58,7 @@ async fn a_commit_is_not_undone_by_those_of_earlier_pulls() {
         let stored = client.offset(code::QUERY_CONSUMER_OFFSET, &[]).await;
         assert_eq!(stored, (0, Some(round * 10 + 4)), "round {round}");
     }
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 fn lock(code: i32, client: &str, flag: i32, out: &mut BytesMut) {
@@ -83,7 +83,7 @@ async fn a_pipelined_unlock_and_lock_leave_the_queue_locked() {
         let theirs = client.frame().await;
         assert_eq!(&theirs.body[..], b"{\"lockOKMQSet\":[]}", "round {round}");
     }
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
@@ -98,7 +98,7 @@ async fn unregistering_a_consumer_releases_its_locks() {
     let leave = [("clientID", "c1"), ("consumerGroup", "g")];
     client.call(code::UNREGISTER_CLIENT, &leave, "").await;
     assert_eq!(holder(), None);
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -122,5 +122,5 @@ async fn a_pipelined_create_and_delete_leave_no_topic() {
         }
         assert!(server.node.store.topic("brief").is_none(), "round {round}");
     }
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }

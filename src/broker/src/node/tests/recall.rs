@@ -7,7 +7,7 @@ use tokio::runtime::Builder;
 
 use super::routes::{message_reference, valid};
 use super::*;
-use crate::cluster::endpoint::{Handler, Prepared};
+use crate::routing::endpoint::{Handler, Prepared};
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry() {
@@ -69,5 +69,5 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
     let again = client.call(RECALL, &fields, "").await;
     assert_eq!(again.header.code, 0, "{:?}", again.header.remark);
     assert_eq!(node.store.pending_timers(), 0);
-    node.cluster.group.shutdown().await;
+    node.routing.group.shutdown().await;
 }

@@ -107,7 +107,7 @@ async fn send_backs_stop_before_the_space_that_retention_needs_on_any_majority()
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_full_window_gives_definite_refusals_and_recovers() {
     let group = with_topic(Mode::DLedger, "").await;
-    group.follower.node.cluster.set_window_max(16);
+    group.follower.node.routing.set_window_max(16);
     assert_eq!(pipeline(&group.follower, &[SEND; 40]).await, [SUCCESS; 40]);
     group.links.hold_responses();
     let responses = pipeline(&group.follower, &[SEND; 20]).await;

@@ -46,7 +46,7 @@ async fn a_stopping_node_does_not_register_the_group_address() {
     // The last commit index reaches the follower with a heartbeat.
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(registers(&group.follower));
-    group.follower.node.cluster.group.shutdown().await;
+    group.follower.node.routing.group.shutdown().await;
     assert!(!registers(&group.follower));
 }
 
@@ -59,15 +59,15 @@ async fn a_node_in_maintenance_registers_only_as_leader_or_without_a_majority() 
 
     group.isolate(&group.leader);
     until("the other follower leads", || {
-        let leads = follower.node.cluster.group.view().borrow().role == Role::Leader;
+        let leads = follower.node.routing.group.view().borrow().role == Role::Leader;
         assert!(leads || !registers(follower));
-        group.others[0].node.cluster.accepts(WriteKind::State)
+        group.others[0].node.routing.accepts(WriteKind::State)
     })
     .await;
 
     // Clients need the route to receive the refusal of their sends.
     for server in [&group.leader, &group.others[0]] {
-        server.node.cluster.group.shutdown().await;
+        server.node.routing.group.shutdown().await;
     }
     until("the last node registers", || registers(follower)).await;
 }

@@ -329,7 +329,7 @@ async fn every_write_is_retried_when_leadership_changes_between_admission_and_ap
         );
     }
     assert!(writes >= 9, "only {writes} writes");
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
@@ -376,7 +376,7 @@ async fn every_malformed_request_gets_a_response_and_every_error_a_remark() {
             );
         }
     }
-    server.node.cluster.group.shutdown().await;
+    server.node.routing.group.shutdown().await;
 }
 
 #[test]

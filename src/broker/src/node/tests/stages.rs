@@ -17,7 +17,7 @@ fn block() {
 
 /// Checks that `writes` causes exactly one warning, which names `stage` and `background`.
 async fn assert_blames(server: &Server, stage: &str, background: &str, writes: impl Future) {
-    let stages = &server.node.cluster.stages;
+    let stages = &server.node.routing.stages;
     let (_, seconds) = stages
         .histograms()
         .find(|(name, _)| *name == stage)

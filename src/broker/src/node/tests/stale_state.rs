@@ -35,7 +35,7 @@ async fn a_leader_does_not_respond_from_its_state_after_a_transfer() {
     sleep(ms(200)).await;
     // The slow disk delays the election until the input is cut.
     new.files.set_pace(ms(20), ms(21));
-    let raft = &old.node.cluster.group;
+    let raft = &old.node.routing.group;
     let (_, ()) = tokio::join!(raft.transfer_to(new.node.id()), async {
         until("the transfer has begun", || raft.lease_read().is_err()).await;
         group.cut_input(old);
@@ -55,14 +55,14 @@ async fn a_leader_does_not_respond_from_its_state_after_a_transfer() {
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn a_leader_does_not_respond_from_its_state_after_its_read_lease() {
     let group = Group::start(Mode::DLedger, LONG_LEASE).await;
-    let cluster = &group.leader.node.cluster;
+    let routing = &group.leader.node.routing;
     group.leader.client().topic("t").await;
     group.isolate(&group.leader);
     until("the read lease has lapsed", || {
-        cluster.group.lease_read().is_err()
+        routing.group.lease_read().is_err()
     })
     .await;
-    assert!(cluster.accepts(WriteKind::State));
+    assert!(routing.accepts(WriteKind::State));
     assert_no_response_from_state(&group.leader).await;
 }
 

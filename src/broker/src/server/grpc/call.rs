@@ -26,8 +26,8 @@ use super::framing::{Charge, Input, Memory, Use};
 use super::libraries::{self, Library};
 use super::session::{Registration, Session};
 use super::status::{self, require};
-use crate::cluster::request::Request;
 use crate::handlers::Node;
+use crate::routing::request::Request;
 use crate::server::audit::{self, DENIALS};
 
 const CLIENT_ID_BYTES_MAX: usize = 255;

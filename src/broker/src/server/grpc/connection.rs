@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep_until};
 pub(super) use self::cancellations::{Cancellations, StreamId, WatchedStream};
 use super::framing::Memory;
 use super::session::Session;
-use crate::cluster::router::Router;
 use crate::handlers::{Node, connection_closed};
+use crate::routing::router::Router;
 use crate::server::handshake::Identity;
 
 /// The number of sends with an unknown result that a node remembers.
@@ -83,7 +83,7 @@ impl Connection {
             principal: Principal::Anonymous(peer.ip()),
             is_peer: false,
         };
-        let strangers = &service.router.node.cluster.limits.strangers;
+        let strangers = &service.router.node.routing.limits.strangers;
         let admission = strangers.arrive(peer.ip(), false);
         Connection::of(service, identity, admission)
     }
@@ -93,7 +93,7 @@ impl Connection {
         identity: Identity,
         admission: Admission,
     ) -> Arc<Connection> {
-        let buffers = &service.router.node.cluster.limits.buffers;
+        let buffers = &service.router.node.routing.limits.buffers;
         let account = buffers.open(identity.id, Owner::of_address(identity.peer.ip()));
         account.set_stranger(admission.is_stranger());
         Arc::new(Connection {

@@ -30,7 +30,7 @@ use super::message::{from_record, is_compressed};
 use super::session::Session;
 use super::status::{self, combined, require};
 use super::telemetry::{POLL_MAX, no_lite_topics, subscription};
-use crate::cluster::CATCH_UP_TIMEOUT;
+use crate::routing::CATCH_UP_TIMEOUT;
 
 /// The shortest long poll and the bounds of an invisible time, as in RocketMQ's proxy.
 const POLL_MIN: Duration = Duration::from_secs(5);
@@ -137,7 +137,7 @@ fn pop_request(
         call.node(),
     );
     // With an attempt id, the next leader returns the messages of a response that was lost.
-    let own_attempt = || format!("{}-{}", call.node().cluster.group.incarnation(), next_id());
+    let own_attempt = || format!("{}-{}", call.node().routing.group.incarnation(), next_id());
     let attempt = request
         .attempt_id
         .clone()
@@ -242,7 +242,7 @@ async fn poll(call: &Call, pop: &PopRequest, until: Instant) -> Result<PopRespon
         // A deletion of the group also ends a pop early, and the next pop would create the group
         // again. A follower may receive the leader's response before it applies the deletion.
         let left = until.saturating_duration_since(Instant::now());
-        node.cluster
+        node.routing
             .reaches_read_index(left.min(CATCH_UP_TIMEOUT))
             .await;
         // So does a new filter, and the next pop would skip the messages that only it matches.
@@ -266,7 +266,7 @@ fn nothing() -> Status {
 fn is_election(call: &Call, refusal: &Refusal) -> bool {
     refusal.is_retryable()
         && !matches!(refusal, Refusal::Busy(_))
-        && !call.node().cluster.leadership().is_lost()
+        && !call.node().routing.leadership().is_lost()
 }
 
 /// A popped message.
@@ -385,7 +385,7 @@ fn deliver(call: Arc<Call>, batch: Batch, renewal: Option<Renewal>) -> BoxStream
         let now = Timestamp::from_ms(call.node().wall_time_ms());
         if let Some(renewal) = renewal {
             let renewal = renewal.run(call.clone(), Instant::now());
-            let tasks = &call.node().cluster.tasks;
+            let tasks = &call.node().routing.tasks;
             tasks.spawn_finite("gRPC renewal", renewal);
         }
         Content::DeliveryTimestamp(now)

@@ -16,9 +16,8 @@ use tonic::body::Body;
 use super::call::{Call, authenticate};
 use super::connection::{Connection, StreamId};
 use super::framing::{Input, Reader, Use, count_fields, respond};
-use super::status;
-use super::{consume, produce, routes, telemetry};
-use crate::cluster::stats::metrics;
+use super::{consume, produce, routes, status, telemetry};
+use crate::routing::stats::metrics;
 
 /// The memory of a call beyond its messages and headers, in bytes.
 const CALL_BYTES: usize = 12 * 1024;
@@ -217,7 +216,7 @@ impl Incoming {
             Err(status) => return Ok(Err(status)),
         };
         let decoded = if bytes.len() > SMALL_REQUEST_BYTES_MAX {
-            let pacer = &call.node().cluster.limits.pacer;
+            let pacer = &call.node().routing.limits.pacer;
             pacer.large_request(|| decode(method, bytes)).await
         } else {
             decode(method, bytes)

@@ -19,10 +19,10 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Connection, Service};
-use crate::cluster::endpoint::authorizer::Knowledge;
-use crate::cluster::router::Router;
-use crate::cluster::wait_for_change;
 use crate::handlers::Node;
+use crate::routing::endpoint::authorizer::Knowledge;
+use crate::routing::router::Router;
+use crate::routing::wait_for_change;
 use crate::server::gateway::Gateway;
 use crate::server::handshake::{Protocol, open};
 use crate::server::listener::{ACCEPT_PAUSE, accept};
@@ -76,18 +76,18 @@ impl Port {
         tokio::select! {
             biased;
             never = track_usefulness(&node, &is_open) => match never {},
-            () = accept(socket, &gateway, node.cluster.stopping().boxed(), run) => {}
+            () = accept(socket, &gateway, node.routing.stopping().boxed(), run) => {}
         }
     }
 }
 
 /// Keeps `is_open` up to date. Never returns.
 async fn track_usefulness(node: &Node, is_open: &watch::Sender<bool>) -> Infallible {
-    let (cluster, mut view) = (&node.cluster, node.cluster.group.view());
+    let (routing, mut view) = (&node.routing, node.routing.group.view());
     let (mut had_leader, mut was_connected) = (Instant::now(), Instant::now());
     let mut drained_since = None;
     loop {
-        let leader = cluster.leadership().leader();
+        let leader = routing.leadership().leader();
         let has_leader = leader.is_some();
         if !node.store.nodes_in_maintenance().contains(&node.id()) {
             drained_since = None;
@@ -99,15 +99,15 @@ async fn track_usefulness(node: &Node, is_open: &watch::Sender<bool>) -> Infalli
             had_leader = Instant::now();
         }
         let misses_leader =
-            cluster.leadership().is_lost() || had_leader.elapsed() > 3 * node.config.election_max;
+            routing.leadership().is_lost() || had_leader.elapsed() > 3 * node.config.election_max;
         // No other node can do better if the majority is stopped, and a load balancer has probes.
         if !misses_leader
-            || cluster.leadership().is_certainly_lost()
+            || routing.leadership().is_certainly_lost()
             || node.config.group_address.is_some()
         {
             was_connected = Instant::now();
         }
-        let is_replaying = cluster.verdict().logins == Knowledge::Loading;
+        let is_replaying = routing.verdict().logins == Knowledge::Loading;
         let is_useful =
             !is_replaying && !is_draining && !turns_clients_away(was_connected.elapsed());
         is_open.send_if_modified(|open| std::mem::replace(open, is_useful) != is_useful);
@@ -134,7 +134,7 @@ async fn run_connection(
     let mut must_close = pin!(async {
         tokio::select! {
             _ = is_open.wait_for(|open| !open) => {}
-            () = node.cluster.stopping() => {}
+            () = node.routing.stopping() => {}
         }
     });
     let opening = open(socket, Protocol::Grpc, &gateway, &mut admission);

@@ -34,7 +34,7 @@ pub(super) async fn send(
     call: &Call,
     request: SendMessageRequest,
 ) -> Result<SendMessageResponse, Status> {
-    let (mut messages, pacer) = (request.messages, &call.node().cluster.limits.pacer);
+    let (mut messages, pacer) = (request.messages, &call.node().routing.limits.pacer);
     admit(call, &messages)?;
     let plain_bodies = match messages.iter().any(is_compressed) {
         true => Some(Box::pin(call.decompress_sent(&mut messages)).await?),
@@ -104,7 +104,7 @@ fn admit(call: &Call, messages: &[Message]) -> Result<(), Status> {
         topic: status::topic(messages[0].topic.as_ref())?.into(),
         ..SendRequest::default()
     };
-    let results = &call.node().cluster.stats.send_results;
+    let results = &call.node().routing.stats.send_results;
     let authorized = call.authorize(ClientRequest::Send(send));
     authorized
         .inspect_err(|refusal| results.count(&Err(refusal.clone())))
@@ -215,7 +215,7 @@ fn store(call: &Call, mut send: SendRequest) -> BoxFuture<'_, SendResultEntry> {
     let attempt = SendAttempt { call, key };
     let entry = move |outcome| {
         let outcome = attempt.end(outcome);
-        call.node().cluster.stats.send_results.count(&outcome);
+        call.node().routing.stats.send_results.count(&outcome);
         let sent = match outcome {
             Ok(ClientResponse::Send(sent)) => sent,
             other => return failed(other.map_or_else(status::of_refusal, |_| unexpected())),

@@ -54,7 +54,7 @@ pub(super) fn open(
     reader: Reader,
 ) -> BoxStream<'static, Result<TelemetryCommand, tonic::Status>> {
     let (sender, mut receiver) = mpsc::unbounded_channel::<Outgoing>();
-    let (session, pacer) = (call.session(), call.node().cluster.limits.pacer.clone());
+    let (session, pacer) = (call.session(), call.node().routing.limits.pacer.clone());
     session.attach(sender.clone());
     let call = Arc::new(call);
     let writer = call.clone();
@@ -68,7 +68,7 @@ pub(super) fn open(
         // The client may have cancelled the stream.
         let _ = sender.send((Err(end), call.connection.memory.charge(Use::Response, 0)));
     };
-    let tasks = &writer.node().cluster.tasks;
+    let tasks = &writer.node().routing.tasks;
     let paced = async move { pacer.paced(Box::pin(reading)).await };
     tasks.spawn_finite("gRPC telemetry", paced);
     stream::poll_fn(move |task| receiver.poll_recv(task))
@@ -230,11 +230,11 @@ async fn subscribe(
         .await?;
     // The group may exist, and default settings would let a FIFO consumer break the order.
     if !node.store.has_group(&group)
-        && let Err(reason) = node.cluster.verdict().local_reads
+        && let Err(reason) = node.routing.verdict().local_reads
     {
         let why = format!("the group {group} is unknown to this node, which {reason}");
         let refusal = node
-            .cluster
+            .routing
             .explain_missing_state(Refusal::Unavailable(why));
         return Err(status::of_refusal(refusal));
     }

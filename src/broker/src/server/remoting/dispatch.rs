@@ -17,12 +17,12 @@ use tokio::time::Instant;
 
 use super::decode::{decode, kind_of};
 use super::encode::Encoder;
-use crate::cluster::endpoint::authorizer::Authorizer;
-use crate::cluster::endpoint::{Audience, Endpoints};
-use crate::cluster::request::Request;
-use crate::cluster::router::Router;
-use crate::cluster::stats::Stats;
-use crate::cluster::stats::metrics::Call;
+use crate::routing::endpoint::authorizer::Authorizer;
+use crate::routing::endpoint::{Audience, Endpoints};
+use crate::routing::request::Request;
+use crate::routing::router::Router;
+use crate::routing::stats::Stats;
+use crate::routing::stats::metrics::Call;
 use crate::server::audit::{self, AdminRequest};
 
 static ONE_WAY_LINES: LogRateLimit = LogRateLimit::new();

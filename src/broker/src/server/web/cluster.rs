@@ -103,7 +103,7 @@ impl OtherGroups {
 
 impl Cache {
     async fn refresh(&mut self, node: &Node) -> Listing {
-        let connector = Connector::new(node.cluster.group.env().net.clone(), ANSWER_WITHIN);
+        let connector = Connector::new(node.routing.group.env().net.clone(), ANSWER_WITHIN);
         let config = node.live();
         let servers = &config.name_servers;
         let cluster = &config.cluster;

@@ -10,9 +10,9 @@ use quorumlog_client::tls::Transport;
 use quorumlog_protocol::access::{Actions, Denied, Grant, Kind, Secret};
 
 use super::query::Query;
-use crate::cluster::endpoint::authorizer::Authorizer;
-use crate::cluster::endpoint::needs;
 use crate::handlers::Node;
+use crate::routing::endpoint::authorizer::Authorizer;
+use crate::routing::endpoint::needs;
 use crate::server::audit;
 
 const REQUEST: &str = "HTTP";
@@ -86,7 +86,7 @@ pub(super) async fn check(
             "log in with a user of the broker".into(),
         ));
     };
-    let (authorizer, limits) = (&node.cluster.authorizer, &node.cluster.limits);
+    let (authorizer, limits) = (&node.routing.authorizer, &node.routing.limits);
     let admission = limits.strangers.arrive(visitor.address.ip(), true);
     let attempt = admission.attempt(authorizer.claim(&name)).await;
     let login = authorizer.login(&name, |known| *known == password);

@@ -305,7 +305,7 @@ fn describe_content(node: &Node, record: &Record<'_>, rights: &Rights<'_>) -> Va
     row["properties"] = Value::from_iter(record.properties().iter().map(|(k, v)| json!([k, v])));
     row["retries"] = record.reconsume_times().into();
     if record.sys_flag() & SYS_FLAG_COMPRESSED != 0 {
-        let pool = &node.cluster.limits.decompression;
+        let pool = &node.routing.limits.decompression;
         let start = pool.run(rights.1.owner(), || {
             decompress(record.body(), BODY_BYTES_SHOWN)
         });

@@ -28,10 +28,10 @@ use super::scrape::Scraper;
 use super::slots::Slot;
 use super::trend::LagTrend;
 use super::{details, lookup, tables, tracking};
-use crate::cluster::stats::metrics::Metrics;
 use crate::handlers::Node;
 use crate::handlers::status::report;
 use crate::handlers::status::witness::Witness;
+use crate::routing::stats::metrics::Metrics;
 use crate::server::witness::{NO_CLIENTS, NO_USERS};
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -122,14 +122,14 @@ impl Site {
     /// Attaches the started node, and begins to collect its metrics and history.
     pub fn attach(&self, node: &Arc<Node>) {
         let metrics = || Metrics::new(self.address, self.keys.topics_max);
-        let metrics = node.cluster.stats.metrics.get_or_init(metrics);
+        let metrics = node.routing.stats.metrics.get_or_init(metrics);
         let syncs = metrics.syncs.clone();
         quorumlog_runtime::env::real::time_syncs(move |took| syncs.observe(took.as_secs_f64()));
         let node = self.node.get_or_init(|| node.clone());
         let history = self.history.clone().run(node.clone());
-        node.cluster.tasks.spawn("web history", history);
+        node.routing.tasks.spawn("web history", history);
         let trend = self.trend.clone().run(node.clone());
-        node.cluster.tasks.spawn("lag trend", trend);
+        node.routing.tasks.spawn("lag trend", trend);
     }
 
     /// Attaches a started witness, which has metrics but no web page.
@@ -144,7 +144,7 @@ impl Site {
         stream: Box<dyn PeerStream>,
     ) -> std::io::Result<Accepted> {
         let handshake = self.tls.accept(stream);
-        let limits = self.node.get().map(|node| &node.cluster.limits);
+        let limits = self.node.get().map(|node| &node.routing.limits);
         match limits.or(self.witness.get().map(|witness| &witness.limits)) {
             Some(limits) => limits.pacer.paced(handshake).await,
             None => handshake.await,
@@ -276,7 +276,7 @@ impl Site {
             unavailable("starting: this node is reading its log or waiting for its peers")
         })?;
         if STATE_PATHS.contains(&path)
-            && let Err(reason) = node.cluster.verdict().local_reads
+            && let Err(reason) = node.routing.verdict().local_reads
         {
             let why = reasons::state_outdated(reason.coded());
             return Err((StatusCode::SERVICE_UNAVAILABLE, why));
@@ -288,7 +288,7 @@ impl Site {
                 let report = report::of_node(&node.status).await;
                 let mut group = self.history.latest();
                 // A group report waits for unreachable members, so other scrapes use an older one.
-                if report.leads() && !node.cluster.group.view().borrow().witnesses.is_empty() {
+                if report.leads() && !node.routing.group.view().borrow().witnesses.is_empty() {
                     group = Some(self.history.group(&node).await);
                 }
                 let scrape = move |scraper: &mut Scraper| {
@@ -297,7 +297,7 @@ impl Site {
                 run_exclusive(&self.scraper, scrape).await
             }
             // The client ports are closed, but open connections may still receive their responses.
-            "/readyz" if node.cluster.is_stopping() => {
+            "/readyz" if node.routing.is_stopping() => {
                 Err(unavailable("not ready: this node is stopping"))
             }
             // A pod has one readiness for all Services, including that of the name servers.
@@ -384,7 +384,7 @@ impl Site {
 }
 
 fn rights<'a>(node: &'a Node, caller: &'a Caller) -> Rights<'a> {
-    Rights(&node.cluster.authorizer, caller)
+    Rights(&node.routing.authorizer, caller)
 }
 
 /// Runs `work` on a blocking thread while holding `lock`. The lock is held until the work ends,
@@ -519,7 +519,7 @@ mod tests {
         for probe in &probes {
             assert!(passes(probe).await, "{probe}");
         }
-        node.cluster.stop_serving();
+        node.routing.stop_serving();
         for probe in &probes {
             assert!(!passes(probe).await, "{probe}");
         }

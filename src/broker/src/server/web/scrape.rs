@@ -20,11 +20,11 @@ use quorumlog_store::{SearchHint, TransactionScope};
 use super::bounded::Bounded;
 use super::series::{Labels, Series};
 use super::tables::{self, Lag};
-use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::handlers::Node;
 use crate::handlers::context::attributes::is_priority;
 use crate::handlers::context::topic_settings::is_ordered;
 use crate::handlers::status::warnings;
+use crate::routing::stats::metrics::{Event, Metrics, OTHER};
 use crate::server::audit;
 
 const STORAGE: Labels<'_> = &[("storage_medium", "disk"), ("storage_type", "local")];
@@ -124,7 +124,7 @@ impl Scraper {
             kept_topics(&mut out, node, self.keys.topics_max);
             waiting(&mut out, node);
         }
-        if let Some(metrics) = node.cluster.stats.metrics.get() {
+        if let Some(metrics) = node.routing.stats.metrics.get() {
             self.times(&mut out, node, metrics);
             events(&mut out, metrics);
         }
@@ -223,7 +223,7 @@ impl Scraper {
 
     fn times(&self, out: &mut Series, node: &Node, metrics: &Metrics) {
         out.put_histogram("quorumlog_fsync_duration_seconds", &[], &metrics.syncs);
-        let stages = &node.cluster.stages;
+        let stages = &node.routing.stages;
         out.put_histogram("quorumlog_commit_duration_seconds", &[], &stages.commits);
         for (stage, seconds) in stages.histograms() {
             let labels = [("stage", stage)];
@@ -330,14 +330,14 @@ fn group_address(out: &mut Series, report: &NodeReport) {
 fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
     let leads = report.leads();
     let has_leader =
-        report.lease_left_ms > Some(0) || (!leads && node.cluster.leadership().leader().is_some());
+        report.lease_left_ms > Some(0) || (!leads && node.routing.leadership().leader().is_some());
     for (name, value) in [
         ("quorumlog_has_leader", has_leader.into()),
         ("quorumlog_is_leader", leads.into()),
         ("quorumlog_epoch", report.epoch as f64),
         (
             "quorumlog_leader_changes_total",
-            node.cluster.stats.leader_changes() as f64,
+            node.routing.stats.leader_changes() as f64,
         ),
     ] {
         out.put(name, &[], value);
@@ -380,19 +380,19 @@ fn sends(out: &mut Series, report: &NodeReport) {
 
 /// Exports the busy time of the serial parts of a write, and the waits for their locks.
 fn write_path(out: &mut Series, node: &Node) {
-    let cluster = &node.cluster;
+    let routing = &node.routing;
     let apply = node.store.apply_times();
     for (task, time) in [
-        ("stream", cluster.stats.stream_time.total()),
-        ("forwarded", cluster.stats.forwarded_time.total()),
+        ("stream", routing.stats.stream_time.total()),
+        ("forwarded", routing.stats.forwarded_time.total()),
         ("apply", apply.busy),
     ] {
         let name = "quorumlog_write_busy_seconds_total";
         out.put(name, &[("task", task)], time.as_secs_f64());
     }
     for (lock, time) in [
-        ("stream", cluster.stream_lock_waits()),
-        ("proposer", cluster.proposer_lock_waits()),
+        ("stream", routing.stream_lock_waits()),
+        ("proposer", routing.proposer_lock_waits()),
         ("state_read", apply.read_waits),
         ("state_write", apply.write_waits),
     ] {
@@ -402,7 +402,7 @@ fn write_path(out: &mut Series, node: &Node) {
 }
 
 fn limits(out: &mut Series, node: &Node, report: &NodeReport) {
-    for failed in node.cluster.stats.one_way_results.failures() {
+    for failed in node.routing.stats.one_way_results.failures() {
         let labels = &[("reason", failed.reason.as_str())];
         out.put(
             "quorumlog_oneway_failures_total",
@@ -410,7 +410,7 @@ fn limits(out: &mut Series, node: &Node, report: &NodeReport) {
             failed.count as f64,
         );
     }
-    for gauge in node.cluster.limits.gauges() {
+    for gauge in node.routing.limits.gauges() {
         let labels = &[("key", gauge.resource.key())];
         if gauge.limit < u64::MAX {
             out.put("quorumlog_limit", labels, gauge.limit as f64);
@@ -552,7 +552,7 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
         ),
         (
             "quorumlog_log_repairs_total",
-            node.cluster.group.reader().repairs(),
+            node.routing.group.reader().repairs(),
         ),
     ] {
         out.put(name, &[], value as f64);

@@ -24,8 +24,8 @@ use serde_json::{Value, json};
 use super::login::Rights;
 use super::query::{Query, QueryError};
 use super::{lookup, tables};
-use crate::cluster::endpoint::needs;
 use crate::handlers::Node;
+use crate::routing::endpoint::needs;
 
 /// The limits on the copies of one message, for all groups of a page together.
 const COPY_LIMITS: ReadLimits = ReadLimits {

@@ -20,13 +20,13 @@ use quorumlog_store::Command;
 use quorumlog_store::format::pop::{Expected, Requeue};
 
 use super::resend_rules::{self as rules, Obstacle, Readers};
-use crate::cluster::endpoint::{Endpoint, admin};
-use crate::cluster::request::Request;
-use crate::cluster::write::{Change, Messages, Write};
 use crate::handlers::admin::Admin;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::delivery::{PIPELINE, deliver_by};
+use crate::routing::endpoint::{Endpoint, admin};
+use crate::routing::request::Request;
+use crate::routing::write::{Change, Messages, Write};
 
 pub(in crate::handlers::admin) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(LIST_DEAD_LETTERS => read async list, Observer(list_dead_letters), FreshOrLastKnown),

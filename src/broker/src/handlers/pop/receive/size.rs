@@ -7,8 +7,8 @@ use quorumlog_store::format::pop::PopQueue;
 use quorumlog_store::state::popped::Available;
 
 use super::{Plan, filter_of, source_of};
-use crate::cluster::request::Request;
 use crate::handlers::pop::{Pops, rules};
+use crate::routing::request::Request;
 
 /// The most queues with messages that an estimate examines.
 const QUEUES_MAX: usize = 8;

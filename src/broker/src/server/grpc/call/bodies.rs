@@ -85,7 +85,7 @@ impl Call {
     }
 
     fn pool(&self) -> &DecompressionPool {
-        &self.node().cluster.limits.decompression
+        &self.node().routing.limits.decompression
     }
 
     async fn measure(&self, messages: &mut [Message], body_bytes_max: usize) -> MeasuredBatch {

@@ -164,7 +164,7 @@ pub(super) fn serve(
     connection: &Arc<Connection>,
 ) -> impl Future<Output = Result<(), h2::Error>> {
     let paced = Paced {
-        pacer: connection.service.router.node.cluster.limits.pacer.clone(),
+        pacer: connection.service.router.node.routing.limits.pacer.clone(),
         lane: Arc::default(),
         send_lane: Arc::default(),
         flood_end: Arc::default(),

@@ -1,0 +1,7 @@
+//! The methods of [`Routing`](super::Cluster), by subject.
+
+pub(super) mod freshness;
+pub(super) mod leadership;
+pub(super) mod peers;
+mod start;
+mod writes;
