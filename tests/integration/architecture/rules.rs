@@ -95,7 +95,7 @@ pub fn harness_imports(sources: &Sources, allowed: &[&str]) -> Violations {
 pub fn server_in_tools(sources: &Sources, tools: &[&str], joins: &[&str]) -> Violations {
     let inside = [
         "extern::quorumlog_broker",
-        "extern::quorumlog_client::Request",
+        "extern::quorumlog_client::RawRequest",
     ];
     let mut imports = sources.imports();
     imports.retain(|each| is_within(&each.from, tools) && !is_within(&each.from, joins));

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use quorumlog_api::{ClientRequest, Refusal};
+use quorumlog_api::{ClientRequest, Failure};
 use quorumlog_broker::server::remoting::decode;
 use quorumlog_protocol::body::{CheckClientConfig, Heartbeat, LockBatch};
 use quorumlog_protocol::codes::request;
@@ -200,7 +200,7 @@ fn every_recorded_client_request_can_be_parsed() {
             | request::GET_EARLIEST_MSG_STORETIME
             | request::CONSUMER_SEND_MSG_BACK
             | request::UNREGISTER_CLIENT => decode(frame.clone()).err(),
-            request::UPDATE_AND_CREATE_TOPIC => CreateTopic::read(ext).err().map(Refusal::from),
+            request::UPDATE_AND_CREATE_TOPIC => CreateTopic::read(ext).err().map(Failure::from),
             request::HEART_BEAT => {
                 let heartbeat = Heartbeat::parse(&frame.body).unwrap();
                 assert!(!heartbeat.client_id.is_empty(), "{place}");

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use quorumlog_protocol::codes::request;
 use quorumlog_sim::scripted::is_real_time;
 use tokio::task::JoinSet;
 
@@ -23,7 +24,8 @@ async fn responses_match_the_rocketmq_recordings() {
     let leader = cluster.leader().await;
     let followers = cluster.followers().await;
     // The list of groups needs one entry, so that its JSON fields can be compared.
-    let group = Frame::request(200).with_body(r#"{"groupName":"listed"}"#);
+    let group = Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+        .with_body(r#"{"groupName":"listed"}"#);
     let broker = cluster.connect(leader).await;
     broker.call(group).await.expect("a group");
     let servers = Arc::new(Servers {

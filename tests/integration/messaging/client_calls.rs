@@ -2,6 +2,7 @@
 //! offset resets.
 
 use quorumlog_drills::wire::{HeaderKind, decode_records};
+use quorumlog_protocol::codes::request;
 use tokio::join;
 
 use super::semantics::send;
@@ -70,7 +71,9 @@ fn table(offset: i64) -> String {
 }
 
 fn reset(timestamp: i64) -> Frame {
-    let reset = Frame::request(222).with("topic", TOPIC).with("group", "g");
+    let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET)
+        .with("topic", TOPIC)
+        .with("group", "g");
     reset.with("timestamp", timestamp)
 }
 
@@ -138,7 +141,9 @@ async fn an_admin_tool_reaches_a_consumer_on_another_node() {
     );
     assert_eq!(told.expect("an answer").body, "consumed");
 
-    let status = Frame::request(223).with("topic", TOPIC).with("group", "g");
+    let status = Frame::request(request::INVOKE_BROKER_TO_GET_CONSUMER_STATUS)
+        .with("topic", TOPIC)
+        .with("group", "g");
     let own = format!(r#"{{"messageQueueTable":{}}}"#, table(2));
     let (told, asked) = join!(tool.call(status), answer(&consumer, &own));
     let all = format!(

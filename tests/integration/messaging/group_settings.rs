@@ -1,10 +1,13 @@
 //! Subscription group settings: set by request, replicated in the log, and applied to pulls.
 
+use quorumlog_protocol::codes::request;
+
 use crate::common::pair::send;
 use crate::common::prelude::*;
 
 async fn update(broker: &Connection, settings: &Value) -> Frame {
-    let request = Frame::request(200).with_body(settings.to_string());
+    let request = Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+        .with_body(settings.to_string());
     broker.request(request).await.expect("a reply")
 }
 
@@ -15,7 +18,7 @@ async fn the_topics_of_a_group_are_those_in_which_it_has_offsets() {
     let broker = cluster.connect_follower().await;
     for (group, topic) in [("g", "u"), ("g", "t"), ("h", "u")] {
         assert_eq!(update(&broker, &json!({"groupName": group})).await.code, 0);
-        let commit = Frame::request(15)
+        let commit = Frame::request(request::UPDATE_CONSUMER_OFFSET)
             .with("consumerGroup", group)
             .with("topic", topic)
             .with("queueId", 0)
@@ -23,7 +26,11 @@ async fn the_topics_of_a_group_are_those_in_which_it_has_offsets() {
         call_ok(&broker, commit).await;
     }
     for (group, topics) in [("g", &["t", "u"][..]), ("h", &["u"]), ("unknown", &[])] {
-        let body = json_of(&broker, Frame::request(343).with("group", group)).await;
+        let body = json_of(
+            &broker,
+            Frame::request(request::QUERY_TOPICS_BY_CONSUMER).with("group", group),
+        )
+        .await;
         assert_eq!(body["topicList"], json!(topics), "{group}");
     }
 }
@@ -79,14 +86,18 @@ async fn group_settings_are_validated_and_survive_a_failover() {
     let broker = cluster.connect_leader().await;
     settings["attributes"] = json!({"priority.factor": "1"});
     assert_eq!(
-        json_of(&broker, Frame::request(352).with("group", "g")).await,
+        json_of(
+            &broker,
+            Frame::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with("group", "g")
+        )
+        .await,
         settings
     );
     let pulled = broker.request(Pull::new("g", "t", 0, 0).request()).await;
     assert_eq!(pulled.expect("a reply").code, 16);
 
     let page = |at| {
-        Frame::request(201)
+        Frame::request(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
             .with("groupSeq", at)
             .with("maxGroupNum", 1)
     };
@@ -96,10 +107,14 @@ async fn group_settings_are_validated_and_survive_a_failover() {
     assert_eq!(first["subscriptionGroupTable"], json!({"g": settings}));
     assert_eq!(second["subscriptionGroupTable"]["h"]["retryMaxTimes"], 16);
     assert_eq!(first["dataVersion"], second["dataVersion"]);
-    let topics = json_of(&broker, Frame::request(21)).await;
-    let change = Frame::request(200).with_body(r#"{"groupName":"between"}"#);
+    let topics = json_of(&broker, Frame::request(request::GET_ALL_TOPIC_CONFIG)).await;
+    let change = Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+        .with_body(r#"{"groupName":"between"}"#);
     call_ok(&broker, change).await;
-    assert_eq!(json_of(&broker, Frame::request(21)).await, topics);
+    assert_eq!(
+        json_of(&broker, Frame::request(request::GET_ALL_TOPIC_CONFIG)).await,
+        topics
+    );
 }
 
 #[apply(simulated)]
@@ -148,8 +163,18 @@ async fn lists_of_topics_and_groups_are_deleted_through_a_follower() {
         assert_eq!(update(&broker, &json!({"groupName": name})).await.code, 0);
         broker.commit_offset(name, "kept", 0, 0).await.unwrap();
     }
-    let topics = |list| Frame::request(5002).with_body(json!({"topicList": list}).to_string());
-    let exists = async |name| code_of(&broker, Frame::request(351).with("topic", name)).await == 0;
+    let topics = |list| {
+        Frame::request(request::DELETE_TOPIC_IN_BROKER_LIST)
+            .with_body(json!({"topicList": list}).to_string())
+    };
+    let exists = async |name| {
+        code_of(
+            &broker,
+            Frame::request(request::GET_TOPIC_CONFIG).with("topic", name),
+        )
+        .await
+            == 0
+    };
     for invalid in [json!([]), json!(["n0", "TBW102"])] {
         assert_eq!(code_of(&broker, topics(invalid)).await, 29);
     }
@@ -167,9 +192,17 @@ async fn lists_of_topics_and_groups_are_deleted_through_a_follower() {
     );
 
     let groups = json!({"groupNameList": names[1..], "cleanOffset": true});
-    call_ok(&broker, Frame::request(5003).with_body(groups.to_string())).await;
+    call_ok(
+        &broker,
+        Frame::request(request::DELETE_SUBSCRIPTION_GROUP_LIST).with_body(groups.to_string()),
+    )
+    .await;
     until("no node lists a deleted group", async || {
-        let readers = json_of(&broker, Frame::request(300).with("topic", "kept")).await;
+        let readers = json_of(
+            &broker,
+            Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", "kept"),
+        )
+        .await;
         readers["groupList"] == json!(["n0"])
     })
     .await;

@@ -3,6 +3,7 @@
 mod order;
 
 use quorumlog_chaos::requests::frame_bytes;
+use quorumlog_protocol::codes::request;
 use tokio::time::Instant;
 
 use crate::common::prelude::*;
@@ -104,7 +105,7 @@ async fn asks_for_subscriptions(connection: &Connection, version: Option<i64>) -
         "consumerDataSet": [{"groupName": GROUP,
             "subscriptionDataSet": Vec::from_iter(subscription)}]});
     let reply = connection
-        .call(Frame::request(34).with_body(body.to_string()))
+        .call(Frame::request(request::HEART_BEAT).with_body(body.to_string()))
         .await;
     reply.expect("a heartbeat").ext["IS_SUB_CHANGE"] == "true"
 }

@@ -11,6 +11,7 @@ use std::io::Write;
 
 use futures_util::stream;
 use quorumlog_drills::wire;
+use quorumlog_protocol::codes::request;
 use quorumlog_protocol::grpc::{self, Code, Command, Message, SystemProperties};
 use tokio::time::Instant;
 
@@ -403,7 +404,11 @@ async fn remoting_and_grpc_clients_read_each_others_messages() {
     assert_eq!(Vec::from_iter(received[0].user_properties.keys()), ["size"]);
     let digest = system(&received[0]).body_digest.as_ref().unwrap();
     assert_eq!(digest.checksum, "900150983CD24FB0D6963F7D28E17F72");
-    let listed = call_ok(&remoting, Frame::request(203).with("consumerGroup", GROUP)).await;
+    let listed = call_ok(
+        &remoting,
+        Frame::request(request::GET_CONSUMER_CONNECTION_LIST).with("consumerGroup", GROUP),
+    )
+    .await;
     assert!(String::from_utf8_lossy(&listed.body).contains(r#""clientId":"c""#));
 }
 
@@ -412,7 +417,11 @@ async fn an_orderly_group_keeps_its_order_past_a_dead_letter() {
     let cluster = start(Setup::single(), 8).await;
     let (client, admin) = (client(&cluster, 0).await, cluster.connect(0).await);
     let group = json!({"groupName": GROUP, "consumeMessageOrderly": true});
-    call_ok(&admin, Frame::request(200).with_body(group.to_string())).await;
+    call_ok(
+        &admin,
+        Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(group.to_string()),
+    )
+    .await;
     for id in ["1", "2"] {
         client
             .send(&message(TOPIC, id, |system| {

@@ -1,6 +1,7 @@
 //! Request limits: the largest accepted values, and the response codes beyond them.
 
 use quorumlog_drills::wire::{SendForm, batch_body};
+use quorumlog_protocol::codes::request;
 use quorumlog_sim::scripted::FREE_BYTES;
 
 use super::semantics::send;
@@ -178,7 +179,7 @@ async fn a_read_of_a_light_message_queue_names_the_missing_feature() {
     for request in [
         Pull::new(GROUP, QUEUE, 0, 0).request(),
         Frame::pop(GROUP, QUEUE, 1, Duration::ZERO),
-        Frame::request(401).with_body(mode.to_string()),
+        Frame::request(request::SET_MESSAGE_REQUEST_MODE).with_body(mode.to_string()),
     ] {
         let reply = broker.request(request).await.unwrap();
         assert!(

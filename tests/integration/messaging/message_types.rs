@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use quorumlog_drills::wire::decode_records;
+use quorumlog_protocol::codes::request;
 use tokio::time::Instant;
 
 use super::assert_elapsed;
@@ -159,7 +160,10 @@ async fn an_orderly_pop_waits_for_the_previous_message() {
     let batch = json!({"acks": [ack]});
     let (second, _) = tokio::join!(
         pop(&to, orderly()),
-        code_of(&to, Frame::request(200_151).with_body(batch.to_string()))
+        code_of(
+            &to,
+            Frame::request(request::BATCH_ACK_MESSAGE).with_body(batch.to_string())
+        )
     );
     assert_eq!(second[0].record.key(), Some("second"));
 }

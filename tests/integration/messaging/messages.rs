@@ -2,6 +2,7 @@
 //! consumer.
 
 use quorumlog_drills::wire::decode_records;
+use quorumlog_protocol::codes::request;
 
 use super::semantics::send;
 use crate::common::prelude::*;
@@ -62,7 +63,7 @@ async fn sql92_expressions_are_validated_and_filter_pulls() {
     for (text, wanted) in [("a > 1", 0), ("a >", 23)] {
         let body = json!({"subscriptionData": {"expressionType": "SQL92", "subString": text}});
         let reply = leader
-            .request(Frame::request(46).with_body(body.to_string()))
+            .request(Frame::request(request::CHECK_CLIENT_CONFIG).with_body(body.to_string()))
             .await;
         assert_eq!(reply.expect("a reply").code, wanted, "{text}");
     }

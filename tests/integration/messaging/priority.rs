@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use quorumlog_drills::wire::Popped;
+use quorumlog_protocol::codes::request;
 use quorumlog_protocol::grpc::{self, Code};
 
 use super::pop::pop;
@@ -197,7 +198,12 @@ async fn the_factor_is_the_share_of_the_pops_that_go_by_priority() {
     fill(&leader, 1_000).await;
     for (factor, expected) in [("100", 200..=200), ("50", 90..=170), ("0", 10..=110)] {
         let group = json!({"groupName": GROUP, "attributes": {"+priority.factor": factor}});
-        call_ok(&leader, Frame::request(200).with_body(group.to_string())).await;
+        call_ok(
+            &leader,
+            Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+                .with_body(group.to_string()),
+        )
+        .await;
         let mut urgent = 0;
         for pause in 0..200 {
             sleep(Duration::from_millis(pause % 7)).await;
@@ -262,7 +268,7 @@ async fn a_recreated_topic_has_only_its_new_levels() {
     let follower = cluster.connect_follower().await;
     fill(&follower, 2).await;
     assert_eq!(priorities(&pop(&follower, pop_of(3)).await), [3, 3, 2]);
-    let deletion = Frame::request(215).with("topic", TOPIC);
+    let deletion = Frame::request(request::DELETE_TOPIC_IN_BROKER).with("topic", TOPIC);
     call_ok(&follower, deletion.clone()).await;
     let two_levels = creation()
         .with("readQueueNums", 2)

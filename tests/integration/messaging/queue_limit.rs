@@ -1,6 +1,7 @@
 //! The limit on the queues of all topics. The system topics have about 1,100 queues.
 
 use futures_util::future::join_all;
+use quorumlog_protocol::codes::request;
 
 use super::semantics::send;
 use crate::common::prelude::*;
@@ -24,7 +25,12 @@ async fn is_refused(to: &Connection, request: Frame) -> bool {
 }
 
 async fn has_topic(to: &Connection, name: &str) -> bool {
-    code_of(to, Frame::request(351).with("topic", name)).await == code::SUCCESS
+    code_of(
+        to,
+        Frame::request(request::GET_TOPIC_CONFIG).with("topic", name),
+    )
+    .await
+        == code::SUCCESS
 }
 
 #[apply(simulated)]
@@ -53,7 +59,12 @@ async fn a_group_above_the_limit_refuses_only_further_queues() {
     sleep(RECOUNTED).await;
     let node = cluster.connect_follower().await;
     let settings = json!({"groupName": "greedy", "retryQueueNums": 100});
-    call_ok(&node, Frame::request(200).with_body(settings.to_string())).await;
+    call_ok(
+        &node,
+        Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+            .with_body(settings.to_string()),
+    )
+    .await;
     let list = json!({"topicConfigList": [
         {"topicName": "new", "readQueueNums": 1, "writeQueueNums": 1, "perm": 6}]});
     let send_to = |topic| send_request(&Message::new(topic, 0, topic, "body"));
@@ -61,7 +72,7 @@ async fn a_group_above_the_limit_refuses_only_further_queues() {
         topic("new", 1),
         topic("wide", 4000).with("readQueueNums", 4001),
         topic("wide", 4000).with("writeQueueNums", 4001),
-        Frame::request(18).with_body(list.to_string()),
+        Frame::request(request::UPDATE_AND_CREATE_TOPIC_LIST).with_body(list.to_string()),
         send_to("new"),
         send_to("%RETRY%greedy"),
     ] {

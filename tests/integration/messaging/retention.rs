@@ -2,6 +2,7 @@
 //! groups under faults.
 
 use quorumlog_drills::wire::decode_records;
+use quorumlog_protocol::codes::request;
 
 use crate::common::prelude::*;
 
@@ -158,7 +159,8 @@ async fn one_large_timer_among_small_timers_does_not_stop_retention() {
 pub async fn protect(to: &Connection, group: &str, topics: &str, broadcasts: bool) -> Frame {
     let settings = json!({"groupName": group, "consumeBroadcastEnable": broadcasts,
         "attributes": {"+keep.unread": topics}});
-    let update = Frame::request(200).with_body(settings.to_string());
+    let update = Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+        .with_body(settings.to_string());
     to.request(update).await.unwrap()
 }
 
@@ -181,12 +183,12 @@ async fn a_protected_group_holds_only_its_own_unread_messages_also_in_a_recreate
             let key = format!("{key}{number}");
             put(&to, &Message::new("bulk", 0, &key, vec![7; 300_000])).await;
         }
-        call_ok(&to, Frame::request(329)).await;
+        call_ok(&to, Frame::request(request::DELETE_EXPIRED_COMMITLOG)).await;
         sleep(Duration::from_secs(3)).await;
         let report = group_report_of(&to).await;
         let mut warnings = report.reports().flat_map(|node| &node.warnings);
         assert!(warnings.any(|text| text.contains("unread messages of kept")));
-        let progress = Frame::request(208).with("consumerGroup", "kept");
+        let progress = Frame::request(request::GET_CONSUME_STATS).with("consumerGroup", "kept");
         let progress = to.request(progress).await.unwrap().body;
         assert!(String::from_utf8_lossy(&progress).contains(r#""topic":"t""#));
         let start = to.consumer_offset("kept", "t", 0).await.unwrap();

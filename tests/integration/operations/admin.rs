@@ -7,6 +7,8 @@ mod reset;
 
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 
+use quorumlog_protocol::codes::request;
+
 use crate::common::prelude::*;
 
 const WITHIN: Duration = Duration::from_secs(20);
@@ -140,10 +142,15 @@ async fn settings_survive_a_failover() {
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
     let node = cluster.connect(followers[0]).await;
     let key = |code| Frame::request(code).with("namespace", "n").with("key", "k");
-    let change = Frame::request(25).with_body("autoCreateTopicEnable=false");
+    let change =
+        Frame::request(request::UPDATE_BROKER_CONFIG).with_body("autoCreateTopicEnable=false");
     call_ok(&node, change).await;
     node.call(key(100).with("value", "v")).await.unwrap();
-    call_ok(&node, Frame::request(205).with("brokerName", BROKER)).await;
+    call_ok(
+        &node,
+        Frame::request(request::WIPE_WRITE_PERM_OF_BROKER).with("brokerName", BROKER),
+    )
+    .await;
     for at in &followers {
         cluster
             .wait_route_where(*at, "t", |route| {
@@ -174,7 +181,7 @@ async fn the_cli_reports_lag_and_lists_all_nodes_without_a_majority() {
     cluster.kill(&[followers[1]]);
     let node = cluster.connect(followers[0]).await;
     until("the survivor reports that it may be stale", async || {
-        let request = Frame::request(208).with("consumerGroup", "g");
+        let request = Frame::request(request::GET_CONSUME_STATS).with("consumerGroup", "g");
         let reply = node.call(request).await;
         reply.is_ok_and(|reply| reply.remark_text().contains("may be stale"))
     })
@@ -200,7 +207,10 @@ async fn a_node_that_cannot_report_lag_rejects_the_topic_list() {
     // A name server rejects a request by closing the connection.
     let lists = async |cluster: &Cluster| {
         let server = cluster.connect_name_server(leader).await;
-        server.call(Frame::request(206)).await.is_ok()
+        server
+            .call(Frame::request(request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER))
+            .await
+            .is_ok()
     };
     assert!(lists(&cluster).await);
     followers.iter().for_each(|at| cluster.pause(*at));

@@ -1,6 +1,7 @@
 //! Members whose files differ, and the group address that they check.
 
 use quorumlog_client::status::{GroupReport, State};
+use quorumlog_protocol::codes::request;
 
 use crate::common::prelude::*;
 
@@ -129,7 +130,7 @@ async fn the_settings_of_an_absent_node_are_unknown() {
     let mut cluster = Cluster::start().await;
     cluster.restart_with(2, "fileReservedTime=1").await;
     reports(&cluster, State::Healthy, "differ in fileReservedTime").await;
-    let change = Frame::request(25).with_body("fileReservedTime=5");
+    let change = Frame::request(request::UPDATE_BROKER_CONFIG).with_body("fileReservedTime=5");
     cluster.connect_leader().await.call(change).await.unwrap();
     reports(&cluster, State::Healthy, "settings_agree").await;
     cluster.kill(&[2]);

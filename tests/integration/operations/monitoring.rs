@@ -6,6 +6,7 @@ mod losses;
 use std::net::SocketAddr;
 
 use quorumlog_drills::wire::{SendForm, batch_body};
+use quorumlog_protocol::codes::request;
 use tokio::time::Instant;
 
 use crate::common::prelude::*;
@@ -310,12 +311,13 @@ async fn check_logs_and_reports(pair: &Pair) {
     for at in 0..2 {
         assert_master_slave_terms(&pair.log(at));
     }
-    let request = Frame::request(1006).with_body(format!("[\"{BROKER}\"]"));
+    let request = Frame::request(request::CONTROLLER_GET_SYNC_STATE_DATA)
+        .with_body(format!("[\"{BROKER}\"]"));
     let states = json_of(&pair.connect(1).await, request).await;
     let state = &states["replicasInfoTable"][BROKER];
     assert_eq!(state["masterBrokerId"], 0, "{state}");
     assert!(state["masterEpoch"].as_u64().unwrap() < 32, "{state}");
-    let request = Frame::request(28).with("report", "node");
+    let request = Frame::request(request::GET_BROKER_RUNTIME_INFO).with("report", "node");
     let report = json_of(&pair.connect(1).await, request).await;
     assert_eq!(report["broker_id"], 0);
 }

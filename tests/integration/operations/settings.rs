@@ -2,6 +2,8 @@
 
 use std::fmt::Debug;
 
+use quorumlog_protocol::codes::request;
+
 use crate::common::prelude::*;
 use crate::messaging::semantics::send;
 
@@ -18,7 +20,8 @@ async fn alternate<T: PartialEq + Debug>(
     observe: impl AsyncFn(String) -> T,
 ) {
     for (call, (value, expected)) in cases.iter().chain(&cases).enumerate() {
-        let change = Frame::request(25).with_body(format!("{key}={value}"));
+        let change =
+            Frame::request(request::UPDATE_BROKER_CONFIG).with_body(format!("{key}={value}"));
         broker.call(change).await.expect("a change");
         tokio::time::sleep(APPLIED_WITHIN).await;
         let observed = observe(format!("{key}{call}")).await;
@@ -80,7 +83,7 @@ async fn request_settings_apply_through_a_follower() {
         let query = json!({"topic": TOPIC, "consumerGroup": "g", "clientId": "c",
             "messageModel": "BROADCASTING", "strategyName": "AVG"});
         let reply = broker
-            .call(Frame::request(400).with_body(query.to_string()))
+            .call(Frame::request(request::QUERY_ASSIGNMENT).with_body(query.to_string()))
             .await;
         let body: Value = serde_json::from_slice(&reply.expect("queues").body).expect("JSON");
         body["messageQueueAssignments"][0]["mode"].clone()
@@ -122,7 +125,9 @@ async fn max_transfer_count_limits_a_pull() {
 async fn unclean_elections_are_reported_as_disabled_and_cleaning_expired_queues_succeeds() {
     let cluster = Setup::single().start(TOPIC, 1).await;
     let broker = cluster.connect_leader().await;
-    let config = call_ok(&broker, Frame::request(26)).await.body;
+    let config = call_ok(&broker, Frame::request(request::GET_BROKER_CONFIG))
+        .await
+        .body;
     assert!(String::from_utf8_lossy(&config).contains("enableElectUncleanMaster=false"));
-    call_ok(&broker, Frame::request(306)).await;
+    call_ok(&broker, Frame::request(request::CLEAN_EXPIRED_CONSUMEQUEUE)).await;
 }

@@ -1,5 +1,7 @@
 //! Requests of RocketMQ's admin library and exporter, sent through a follower.
 
+use quorumlog_protocol::codes::request;
+
 use crate::common::prelude::*;
 use crate::messaging::semantics::send;
 
@@ -24,7 +26,7 @@ async fn prepared() -> (Cluster, Connection, Vec<Record>) {
 async fn time_spans_follow_the_consumer_offset() {
     let (_cluster, broker, records) = prepared().await;
     let request = |topic| {
-        Frame::request(303)
+        Frame::request(request::QUERY_CONSUME_TIME_SPAN)
             .with("topic", topic)
             .with("group", GROUP)
     };
@@ -51,10 +53,16 @@ async fn request_modes_are_listed_until_their_topic_is_deleted() {
     let (_cluster, broker, _) = prepared().await;
     let mode =
         json!({"consumerGroup": GROUP, "mode": "POP", "popShareQueueNum": 2, "topic": TOPIC});
-    let set = Frame::request(401).with_body(mode.to_string());
+    let set = Frame::request(request::SET_MESSAGE_REQUEST_MODE).with_body(mode.to_string());
     broker.call(set).await.expect("a change");
-    let modes =
-        async || json_of(&broker, Frame::request(402)).await["messageRequestModeMap"].take();
+    let modes = async || {
+        json_of(
+            &broker,
+            Frame::request(request::GET_ALL_MESSAGE_REQUEST_MODE),
+        )
+        .await["messageRequestModeMap"]
+            .take()
+    };
     assert_eq!(modes().await, json!({TOPIC: {GROUP: mode}}));
     broker.delete_topic(TOPIC).await.expect("a deletion");
     assert_eq!(modes().await, json!({}));
@@ -68,7 +76,8 @@ async fn retries_and_dead_letters_count_as_send_backs() {
         send_back(&broker, &back).await.expect("a send-back");
     }
     let sum = async |key| {
-        let request = Frame::request(315).with("statsName", "SNDBCK_PUT_NUMS");
+        let request =
+            Frame::request(request::VIEW_BROKER_STATS_DATA).with("statsName", "SNDBCK_PUT_NUMS");
         json_of(&broker, request.with("statsKey", key)).await["statsDay"]["sum"].take()
     };
     assert_eq!(sum("t@g").await, 2);

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use quorumlog_drills::wire::decode_records;
+use quorumlog_protocol::codes::request;
 use tokio::time::Instant;
 
 use super::{PATIENCE, TOPIC, keys_in, message, send, start, try_send};
@@ -113,7 +114,8 @@ async fn a_moved_half_message_keeps_its_handle_and_check_count_across_a_leader_c
         .heartbeat("client", &["connected"], &[])
         .await
         .unwrap();
-    let sooner = Frame::request(25).with_body("transactionCheckInterval=1000");
+    let sooner =
+        Frame::request(request::UPDATE_BROKER_CONFIG).with_body("transactionCheckInterval=1000");
     follower.call(sooner).await.unwrap();
     let second = follower.server_request(PATIENCE).await.unwrap();
     for field in ["tranStateTableOffset", "commitLogOffset"] {

@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use quorumlog_drills::cluster::usage::processor_time;
 use quorumlog_drills::wire::decode_records;
+use quorumlog_protocol::codes::request;
 
 use super::{PATIENCE, TOPIC, keys_in, message, send, start, try_send};
 use crate::common::prelude::*;
@@ -90,7 +91,8 @@ async fn only_an_abandoned_transaction_can_be_resumed_and_its_checks_start_again
         open_count(&to).await == 0
     })
     .await;
-    let change = Frame::request(25).with_body("transactionCheckInterval=3600000");
+    let change =
+        Frame::request(request::UPDATE_BROKER_CONFIG).with_body("transactionCheckInterval=3600000");
     call_ok(&to, change).await;
 
     let abandoned = to.query_messages(GIVEN_UP, "half").await.unwrap().remove(0);
@@ -102,7 +104,9 @@ async fn only_an_abandoned_transaction_can_be_resumed_and_its_checks_start_again
         (GIVEN_UP, &id, 0),
         (TOPIC, &id, 0),
     ] {
-        let resume = Frame::request(323).with("topic", topic).with("msgId", id);
+        let resume = Frame::request(request::RESUME_CHECK_HALF_MESSAGE)
+            .with("topic", topic)
+            .with("msgId", id);
         assert_eq!(code_of(&to, resume).await, code, "{topic} {id}");
         assert_eq!(open_count(&to).await, usize::from(code == 0));
     }
@@ -133,7 +137,11 @@ async fn a_deleted_topic_or_group_loses_the_transactions_that_have_no_producer()
     send(&to, message("of-group").half("gone")).await;
     to.delete_topic("deleted").await.unwrap();
     for group in ["connected", "gone"] {
-        call_ok(&to, Frame::request(207).with("groupName", group)).await;
+        call_ok(
+            &to,
+            Frame::request(request::DELETE_SUBSCRIPTIONGROUP).with("groupName", group),
+        )
+        .await;
     }
     until("two transactions are abandoned", async || {
         open_count(&to).await == 2

@@ -2,6 +2,7 @@
 //! send is acknowledged, for RocketMQ's configuration keys and a follower that is up, dead or
 //! paused.
 
+use quorumlog_protocol::codes::request;
 use tokio::time::Instant;
 
 use crate::common::prelude::*;
@@ -131,14 +132,18 @@ async fn brokers_find_their_own_address_in_controller_addr() {
     let controller = Connection::open(([127, 0, 0, 2], port).into(), Duration::from_secs(10)).await;
     let reply = controller
         .unwrap()
-        .call(Frame::request(1005))
+        .call(Frame::request(request::CONTROLLER_GET_METADATA_INFO))
         .await
         .unwrap();
     assert!(reply.ext.contains_key("controllerLeaderAddress"));
     // A node is listed once it has announced its client address to the group.
     let metadata = async |cluster: &Cluster| {
         let attempt = async || {
-            let reply = call_ok(&cluster.connect_leader().await, Frame::request(1005)).await;
+            let reply = call_ok(
+                &cluster.connect_leader().await,
+                Frame::request(request::CONTROLLER_GET_METADATA_INFO),
+            )
+            .await;
             let is_complete = reply.ext["peers"].split(';').count() == 3;
             is_complete.then(|| reply.ext.clone()).ok_or(reply)
         };
@@ -170,13 +175,14 @@ async fn admin_requests_report_the_in_sync_set() {
             cluster.kill(&[follower]);
         }
         sleep(Duration::from_millis(500)).await;
-        let request = Frame::request(1006).with_body(format!("[\"{BROKER}\"]"));
+        let request = Frame::request(request::CONTROLLER_GET_SYNC_STATE_DATA)
+            .with_body(format!("[\"{BROKER}\"]"));
         let states = json_of(&leader, request).await;
         let state = &states["replicasInfoTable"][BROKER];
         let counts = ["inSyncReplicas", "notInSyncReplicas"]
             .map(|list| state[list].as_array().map_or(0, Vec::len));
         assert_eq!(counts, [wanted, 3 - wanted], "{states}");
-        let status = json_of(&leader, Frame::request(907)).await;
+        let status = json_of(&leader, Frame::request(request::GET_BROKER_HA_STATUS)).await;
         assert_eq!(status["inSyncSlaveNums"], wanted - 1);
         assert_eq!(status["master"], true);
     }

@@ -5,6 +5,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorumlog_protocol::codes::request;
+
 use crate::common::prelude::*;
 
 const TOPIC: &str = "switched";
@@ -193,7 +195,8 @@ async fn a_promotion_that_times_out_is_rolled_back() {
     assert_eq!(pair.file_text(2), before);
     pair.until_in_sync(0, 2).await;
     // The promotion was waiting for slave 1. Remove that slave.
-    let forget = Frame::request(1011).with("brokerControllerIdsToClean", 1);
+    let forget =
+        Frame::request(request::CONTROLLER_CLEAN_BROKER_DATA).with("brokerControllerIdsToClean", 1);
     master.call(forget).await.expect("slave 1 is removed");
 }
 

@@ -3,6 +3,7 @@
 use std::os::unix::fs::FileExt;
 
 use quorumlog_broker::node::role::RoleFiles;
+use quorumlog_protocol::codes::request;
 use quorumlog_runtime::env::Env;
 
 use crate::common::pair::send;
@@ -237,7 +238,7 @@ async fn a_master_does_not_take_its_own_old_address_for_a_copy() {
     let name_server = Connection::open(pair.name_server, Duration::from_secs(1))
         .await
         .unwrap();
-    let old = Frame::request(103)
+    let old = Frame::request(request::REGISTER_BROKER)
         .with("clusterName", "DefaultCluster")
         .with("brokerName", "broker-a")
         .with("brokerAddr", pair.address(0))

@@ -3,14 +3,14 @@
 use std::time::Instant;
 
 use quorumlog_drills::workload::SendResult;
+use quorumlog_protocol::codes::request;
+use rustix::process::Signal;
 
 use super::document::Runbook;
 use super::site::{Mode, PAIR, Site};
+use crate::common::prelude::*;
 use crate::common::small_disk::SmallDisk;
 use crate::storage::lost_files::segments;
-use rustix::process::Signal;
-
-use crate::common::prelude::*;
 
 /// Performs the steps that stop a node, replace its disk and start it.
 async fn replace_disk(site: &mut Site, at: usize) {
@@ -230,7 +230,8 @@ async fn reduce_the_lag_of_a_consumer_group() {
         .unwrap();
     call_ok(
         &master,
-        Frame::request(200).with_body(r#"{"groupName":"slow"}"#),
+        Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+            .with_body(r#"{"groupName":"slow"}"#),
     )
     .await;
     for _ in 0..3 {

@@ -2,6 +2,7 @@
 
 use quorumlog_config::Config;
 use quorumlog_drills::wire::Identity;
+use quorumlog_protocol::codes::request;
 
 use super::fixture::*;
 use crate::common::prelude::*;
@@ -25,7 +26,10 @@ async fn a_deleted_first_admin_stays_deleted() {
     cluster.restart_dead().await;
     for at in 0..3 {
         let root = connect(&identity("root"), cluster.address(at)).await;
-        assert_eq!(code_of(&root, Frame::request(3005)).await, NO_PERMISSION);
+        assert_eq!(
+            code_of(&root, Frame::request(request::AUTH_LIST_USER)).await,
+            NO_PERMISSION
+        );
     }
 }
 
@@ -57,7 +61,9 @@ async fn a_weak_password_needs_an_explicit_exception() {
         call_ok(&root, request().with("allowWeakPassword", true)).await;
         call_ok(&root, of_user(3002, "old", json!({"userType": "Super"}))).await;
         let old = connect(&login("old", weak), cluster.address(follower)).await;
-        old.call(Frame::request(3005)).await.unwrap();
+        old.call(Frame::request(request::AUTH_LIST_USER))
+            .await
+            .unwrap();
 
         let user = json!({"username": "admin", "password": weak});
         let error = Config::parse(&format!("initAuthenticationUser={user}"), "f").unwrap_err();
@@ -73,7 +79,9 @@ async fn the_audit_log_records_effects() {
     add_user(&root, "eve", None).await;
     let entry = json!({"resource": "Cluster:*", "actions": ["Update"], "decision": "Allow"});
     let padded = json!({"a": "planted".repeat(1000), "policies": [{"entries": [entry]}]});
-    let topic = Frame::request(17).with("topic", "t").with("perm", 4);
+    let topic = Frame::request(request::UPDATE_AND_CREATE_TOPIC)
+        .with("topic", "t")
+        .with("perm", 4);
     for (request, effect) in [
         (
             of_user(3002, "eve", json!({"userType": "super"})),
@@ -88,7 +96,7 @@ async fn the_audit_log_records_effects() {
             "password=(set)",
         ),
         (
-            Frame::request(25).with_body("fileReservedTime=1"),
+            Frame::request(request::UPDATE_BROKER_CONFIG).with_body("fileReservedTime=1"),
             "fileReservedTime=1",
         ),
         (
@@ -117,10 +125,14 @@ async fn the_audit_record_of_a_setting_names_the_user() {
     let follower = cluster.connect_follower().await;
     call_ok(
         &follower,
-        Frame::request(25).with_body("fileReservedTime=1"),
+        Frame::request(request::UPDATE_BROKER_CONFIG).with_body("fileReservedTime=1"),
     )
     .await;
-    call_ok(&follower, Frame::request(205).with("brokerName", BROKER)).await;
+    call_ok(
+        &follower,
+        Frame::request(request::WIPE_WRITE_PERM_OF_BROKER).with("brokerName", BROKER),
+    )
+    .await;
     let info = cluster.connect_leader().await.runtime_info().await.unwrap();
     let records = &info["settingChanges"];
     assert_eq!(

@@ -12,6 +12,7 @@ use quorumlog_config::{SecretConfig, SecurityConfig};
 use quorumlog_drills::simulator;
 use quorumlog_drills::wire::{HeaderKind, Identity};
 use quorumlog_drills::workload::Producers;
+use quorumlog_protocol::codes::request;
 use quorumlog_runtime::env::{Net, PeerListener, PeerStream};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -105,7 +106,7 @@ async fn the_secret_is_introduced_and_rotated_under_load() {
         to: 9,
     }
     .frame();
-    let request = Frame::request(106).encode(HeaderKind::Json);
+    let request = Frame::request(request::GET_BROKER_CLUSTER_INFO).encode(HeaderKind::Json);
     let old = dir.join("old.secret");
     for node in cluster.iter() {
         assert!(responds(node.peer, Some(&file), &hello).await);
@@ -176,7 +177,8 @@ async fn a_hundred_thousand_topics_are_registered() {
             json!({"topicName": name, "readQueueNums": 1, "writeQueueNums": 1, "perm": 6})
         };
         let body = json!({"topicConfigList": Vec::from_iter((first..first + 10_000).map(topic))});
-        let request = Frame::request(18).with_body(body.to_string());
+        let request =
+            Frame::request(request::UPDATE_AND_CREATE_TOPIC_LIST).with_body(body.to_string());
         master.call(request).await.unwrap();
     }
     let naming = Connection::open(pair.name_server, Duration::from_secs(5))

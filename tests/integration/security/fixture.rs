@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorumlog_chaos::requests::Subject;
 use quorumlog_drills::wire::{Identity, Signer};
+use quorumlog_protocol::codes::request;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -98,7 +99,9 @@ pub fn named(name: &str) -> Subject {
 /// Creates a user that may send and consume the topic `own` with the group `own`, if it is given.
 pub async fn add_user(root: &Connection, user: &str, own: Option<&str>) {
     let body = json!({"password": password(user)}).to_string();
-    let create = Frame::request(3001).with("username", user).with_body(body);
+    let create = Frame::request(request::AUTH_CREATE_USER)
+        .with("username", user)
+        .with_body(body);
     root.call(create).await.unwrap();
     let Some(own) = own else { return };
     let entry = |kind| {
@@ -106,7 +109,7 @@ pub async fn add_user(root: &Connection, user: &str, own: Option<&str>) {
         json!({"resource": resource, "actions": ["Pub", "Sub"], "decision": "Allow"})
     };
     let body = json!({"policies": [{"entries": [entry("Topic"), entry("Group")]}]});
-    let allow = Frame::request(3006).with("subject", format!("User:{user}"));
+    let allow = Frame::request(request::AUTH_CREATE_ACL).with("subject", format!("User:{user}"));
     root.call(allow.with_body(body.to_string())).await.unwrap();
 }
 

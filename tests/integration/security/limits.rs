@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use quorumlog_chaos::requests::Subject;
 use quorumlog_drills::wire::{self, HeaderKind};
 use quorumlog_limits::Resource;
+use quorumlog_protocol::codes::request;
 use rustix::process::{self, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -118,7 +119,7 @@ fn lock(number: usize) -> Frame {
     let group = format!("g{}", number % 20);
     let queues: Vec<_> = (0..256).map(queue).collect();
     let body = json!({"clientId": "c", "consumerGroup": group, "mqSet": queues});
-    Frame::request(41).with_body(body.to_string())
+    Frame::request(request::LOCK_BATCH_MQ).with_body(body.to_string())
 }
 
 fn half_message(_: usize) -> Frame {
@@ -148,8 +149,8 @@ fn attacks() -> Vec<Attack> {
         Attack { key, limit, connections, manner, request }
     };
     vec![
-        attack("maxClientConnections", Some(200), 250, Ignores(1), |_| Frame::request(106)),
-        attack("maxClientBufferBytes", None, 16, Stalls, |_| Frame::request(310)),
+        attack("maxClientConnections", Some(200), 250, Ignores(1), |_| Frame::request(request::GET_BROKER_CLUSTER_INFO)),
+        attack("maxClientBufferBytes", None, 16, Stalls, |_| Frame::request(request::SEND_MESSAGE_V2)),
         attack("maxClientBufferBytes", None, 150, Ignores(200), |_| {
             about("big", "g", 0).request(11)
         }),
@@ -166,7 +167,7 @@ fn attacks() -> Vec<Attack> {
             let group = |id| json!({"groupName": format!("p{at}-{id}")});
             let groups: Vec<_> = (0..200).map(group).collect();
             let body = json!({"clientID": format!("c{at}"), "producerDataSet": groups});
-            Frame::request(34).with_body(body.to_string())
+            Frame::request(request::HEART_BEAT).with_body(body.to_string())
         }),
         attack("maxSendBytesPerSecond", Some(4 << 20), 2, Pipelines(2), large_send),
         attack("maxTopics", Some(300), 2, Pipelines(8), |at| numbered(at).request(17)),
@@ -199,7 +200,7 @@ fn attacks() -> Vec<Attack> {
             let count = if is_debug_server() { 4_096 } else { 32_768 };
             named("many").request(320).with_body(item.repeat(count))
         }),
-        attack("", None, 4, Pipelines(2), |_| Frame::request(34).with_body(format!(r#"{{"consumerDataSet":[{}{{}}]}}"#, "{},".repeat(MIB)))),
+        attack("", None, 4, Pipelines(2), |_| Frame::request(request::HEART_BEAT).with_body(format!(r#"{{"consumerDataSet":[{}{{}}]}}"#, "{},".repeat(MIB)))),
         attack("", None, 4, Pipelines(100), costly_filter),
         attack("maxClientBufferBytes", None, 4, Grpc(200, grpc::Call::Stalled), long_poll),
         attack("maxClientBufferBytes", None, 8, Grpc(4000, grpc::Call::LongPoll), long_poll),

@@ -1,5 +1,6 @@
 //! Changes of users while their clients are connected, across leader changes and restarts.
 
+use quorumlog_protocol::codes::request;
 use tokio::time::timeout;
 
 use super::fixture::*;
@@ -90,11 +91,12 @@ async fn a_node_that_restarts_alone_refuses_only_the_users_that_its_last_entries
     root.call(named("own").request(310)).await.unwrap();
     root.call(pull.clone()).await.unwrap();
     for (user, revocation) in [
-        ("deleted", Frame::request(3003)),
-        ("restricted", Frame::request(3008)),
+        ("deleted", Frame::request(request::AUTH_DELETE_USER)),
+        ("restricted", Frame::request(request::AUTH_DELETE_ACL)),
         (
             "changed",
-            Frame::request(3002).with_body(r#"{"password":"another-password"}"#),
+            Frame::request(request::AUTH_UPDATE_USER)
+                .with_body(r#"{"password":"another-password"}"#),
         ),
     ] {
         let root = cluster.connect_leader().await;

@@ -1,7 +1,7 @@
 //! Plants secrets, and searches everything that a node emits for them.
 
 use quorumlog_chaos::requests::Subject;
-use quorumlog_protocol::codes::request::ALL;
+use quorumlog_protocol::codes::request::{self, ALL};
 
 use super::fixture::*;
 use super::tls::{Authority, ECDSA};
@@ -31,7 +31,9 @@ fn with_passwords() -> Vec<Frame> {
         "tls.server.keyPassword",
         "somePassword",
     ] {
-        all.push(Frame::request(25).with_body(format!("{key}=planted-6")));
+        all.push(
+            Frame::request(request::UPDATE_BROKER_CONFIG).with_body(format!("{key}=planted-6")),
+        );
     }
     all
 }
@@ -104,7 +106,10 @@ async fn responses(cluster: &Cluster, follower: usize) -> Vec<String> {
     let swapped = login(&password("ann"), "ann");
     let stranger = connect(&swapped, cluster.address(follower)).await;
     outputs.push(text_of(
-        &stranger.request(Frame::request(106)).await.unwrap(),
+        &stranger
+            .request(Frame::request(request::GET_BROKER_CLUSTER_INFO))
+            .await
+            .unwrap(),
     ));
     for request in with_passwords() {
         outputs.push(text_of(&root.request(request).await.unwrap()));

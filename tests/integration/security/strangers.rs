@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use futures_util::stream;
 use quorumlog_drills::simulator;
 use quorumlog_drills::wire::Identity;
+use quorumlog_protocol::codes::request;
 use quorumlog_protocol::grpc::{Code, HeartbeatResponse};
 use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, timeout};
@@ -30,7 +31,10 @@ async fn guess_for(time: Duration, cluster: &Cluster, reconnects: bool) -> usize
     let remoting = async |distance| {
         let client = connect(&wrong, port(cluster, 0, distance)).await;
         for _ in 0..each {
-            assert_ne!(code_of(&client, Frame::request(106)).await, 0);
+            assert_ne!(
+                code_of(&client, Frame::request(request::GET_BROKER_CLUSTER_INFO)).await,
+                0
+            );
             count.set(count.get() + 1);
         }
     };
@@ -59,11 +63,17 @@ async fn guess_for(time: Duration, cluster: &Cluster, reconnects: bool) -> usize
 async fn guessing_is_slow_and_locks_nobody_out() {
     let cluster = one_node(Setup::default()).await;
     let established = cluster.connect(0).await;
-    established.call(Frame::request(106)).await.unwrap();
+    established
+        .call(Frame::request(request::GET_BROKER_CLUSTER_INFO))
+        .await
+        .unwrap();
     let login_ms = async |user| {
         let begun = Instant::now();
         let client = connect(&identity(user), cluster.address(0)).await;
-        client.call(Frame::request(106)).await.unwrap();
+        client
+            .call(Frame::request(request::GET_BROKER_CLUSTER_INFO))
+            .await
+            .unwrap();
         begun.elapsed().as_millis()
     };
     // The right password waits too, or the absence of a quick response would reveal a wrong one.
@@ -71,7 +81,10 @@ async fn guessing_is_slow_and_locks_nobody_out() {
         let users = async {
             sleep(5 * SECOND).await;
             let begun = Instant::now();
-            established.call(Frame::request(106)).await.unwrap();
+            established
+                .call(Frame::request(request::GET_BROKER_CLUSTER_INFO))
+                .await
+                .unwrap();
             login_ms("ann").await;
             assert!(begun.elapsed() < SECOND / 20);
             let waited = login_ms("root").await;

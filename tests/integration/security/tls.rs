@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorumlog_config::{ClientTlsConfig, IdentityFiles};
 use quorumlog_drills::wire::Identity;
+use quorumlog_protocol::codes::request;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SignatureAlgorithm,
 };
@@ -95,7 +96,7 @@ async fn is_served(identity: &Identity, to: SocketAddr) -> bool {
     let call = async {
         Connection::open_as(identity, to, TIMEOUT)
             .await?
-            .request(Frame::request(106))
+            .request(Frame::request(request::GET_BROKER_CLUSTER_INFO))
             .await
     };
     call.await.is_ok()

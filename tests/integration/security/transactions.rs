@@ -1,5 +1,7 @@
 //! A transaction belongs to the user who began it.
 
+use quorumlog_protocol::codes::request;
+
 use super::fixture::*;
 use crate::common::prelude::*;
 
@@ -71,7 +73,7 @@ async fn the_half_message_of_another_user_hides_no_older_message_from_a_query() 
     let older = Message::new("t", 0, "older", "text").with_property("KEYS", "key");
     call_ok(&ann, send_request(&older)).await;
     begin(&ann).await;
-    let newest = Frame::request(12)
+    let newest = Frame::request(request::QUERY_MESSAGE)
         .with("topic", "t")
         .with("key", "key")
         .with("maxNum", 1)
@@ -85,8 +87,12 @@ async fn the_owner_keeps_a_resumed_transaction_after_it_is_created_again() {
     let cluster = secured(Setup::default()).await;
     let [root, ann, eve] = users(&cluster).await;
     begin(&ann).await;
-    call_ok(&root, Frame::request(3003).with("username", "ann")).await;
-    let abandon = Frame::request(30003)
+    call_ok(
+        &root,
+        Frame::request(request::AUTH_DELETE_USER).with("username", "ann"),
+    )
+    .await;
+    let abandon = Frame::request(request::RESOLVE_TRANSACTIONS)
         .with("producerGroup", "g")
         .with("outcome", "abandon");
     root.call(abandon).await.unwrap();
@@ -95,7 +101,11 @@ async fn the_owner_keeps_a_resumed_transaction_after_it_is_created_again() {
         .await
         .unwrap();
     let id = format!("{:032X}", found[0].position);
-    call_ok(&root, Frame::request(323).with("msgId", id)).await;
+    call_ok(
+        &root,
+        Frame::request(request::RESUME_CHECK_HALF_MESSAGE).with("msgId", id),
+    )
+    .await;
     assert_eq!(next_check(&eve).await, None);
     add_user(&root, "ann", Some("t")).await;
     let ann = connect(&identity("ann"), root.peer()).await;

@@ -13,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use quorumlog_chaos::requests::Subject;
 use quorumlog_chaos::requests::peer_handshake::{self, Answer, Hello};
 use quorumlog_drills::wire::Identity;
-use quorumlog_protocol::codes::request::ALL;
+use quorumlog_protocol::codes::request::{self, ALL};
 
 use super::fixture::*;
 use crate::common::prelude::*;
@@ -388,7 +388,7 @@ async fn the_http_port_and_the_peer_port_reveal_nothing_outside_a_grant() {
     }
     let entry = json!({"resource": "Cluster:*", "actions": ["Get"], "decision": "Allow"});
     let policies = json!({"policies": [{"entries": [entry]}]}).to_string();
-    let allow = Frame::request(3006).with("subject", "User:observer");
+    let allow = Frame::request(request::AUTH_CREATE_ACL).with("subject", "User:observer");
     root.call(allow.with_body(policies)).await.unwrap();
     let subjects = plant(&cluster, &root).await;
     let before = foreign_state(&root, &subjects).await;

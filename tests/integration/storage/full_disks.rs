@@ -5,6 +5,8 @@ mod backlogs;
 mod last_byte;
 mod pinned;
 
+use quorumlog_protocol::codes::request;
+
 use super::lost_files::send_large;
 use super::recovery::restore;
 use super::salvage::{salvage, set_aside, small_segments};
@@ -108,14 +110,18 @@ async fn popped_messages_whose_copies_do_not_fit_can_still_be_acknowledged() {
     })
     .await;
     for _ in 0..20 {
-        to.call(Frame::request(329)).await.unwrap();
+        to.call(Frame::request(request::DELETE_EXPIRED_COMMITLOG))
+            .await
+            .unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     for message in popped {
         to.call(message.acknowledge()).await.unwrap();
     }
     until("sends are accepted again", async || {
-        to.call(Frame::request(329)).await.unwrap();
+        to.call(Frame::request(request::DELETE_EXPIRED_COMMITLOG))
+            .await
+            .unwrap();
         to.call(last.clone()).await.is_ok()
     })
     .await;
@@ -134,7 +140,9 @@ async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes()
         to.create_topic(&Topic::new("more", 1)).await.is_err()
     })
     .await;
-    to.call(Frame::request(329)).await.unwrap();
+    to.call(Frame::request(request::DELETE_EXPIRED_COMMITLOG))
+        .await
+        .unwrap();
     let last = Message::new(TOPIC, 0, "last", "body");
     until_ok("sends are accepted again", async || {
         to.call(send_request(&last)).await
@@ -175,7 +183,9 @@ async fn send_backs_outlast_sends_and_leave_the_reserve_to_commits_and_retention
         .with("queueId", 0)
         .with("commitOffset", 1);
     to.call(commit).await.unwrap();
-    to.call(Frame::request(329)).await.unwrap();
+    to.call(Frame::request(request::DELETE_EXPIRED_COMMITLOG))
+        .await
+        .unwrap();
     put(&to, &probe()).await;
 }
 
@@ -232,7 +242,8 @@ async fn a_smaller_reserve_lets_retention_free_a_disk_without_room_for_a_segment
 
         let to = cluster.connect(0).await;
         until_ok("the deletion is recorded", async || {
-            to.call(Frame::request(329)).await
+            to.call(Frame::request(request::DELETE_EXPIRED_COMMITLOG))
+                .await
         })
         .await;
         put(&to, &probe()).await;

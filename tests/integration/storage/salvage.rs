@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use quorumlog_chaos::offline::{self, Entry, NodeFiles, SEGMENT_HEADER_BYTES, Stored};
 use quorumlog_drills::rng::Rng;
 use quorumlog_drills::workload::body;
+use quorumlog_protocol::codes::request;
 
 use crate::common::prelude::*;
 use crate::offline::copies;
@@ -307,7 +308,11 @@ async fn pending_and_popped_messages_survive_and_a_checkpoint_restores_the_state
     let pop = Frame::pop(GROUP, "popped", 1, Duration::from_secs(600));
     to.call(pop.clone()).await.unwrap();
     sleep(Duration::from_secs(4)).await;
-    call_ok(&to, Frame::request(215).with("topic", "deleted")).await;
+    call_ok(
+        &to,
+        Frame::request(request::DELETE_TOPIC_IN_BROKER).with("topic", "deleted"),
+    )
+    .await;
     super::lost_files::send_large(&to, "large", 10).await;
     to.commit_offset(GROUP, "large", 0, 10).await.unwrap();
     let old = retire(&mut cluster).await;
@@ -369,7 +374,7 @@ async fn users_and_removed_queues_survive_repeated_salvages() {
     cluster.create_topic("own", 1).await;
     let root = cluster.connect(0).await;
     add_user(&root, "ann", Some("own")).await;
-    let delete = Frame::request(3003).with("username", "deleted");
+    let delete = Frame::request(request::AUTH_DELETE_USER).with("username", "deleted");
     root.call(delete).await.unwrap();
     put(&root, &Message::new("other", 1, "k", "removed")).await;
     cluster.create_topic("other", 1).await;
@@ -393,7 +398,12 @@ async fn users_and_removed_queues_survive_repeated_salvages() {
         let denied = send_request(&Message::new("other", 0, key, key));
         assert!(ann.call(denied).await.is_err());
         let deleted = connect(&identity("deleted"), cluster.address(0)).await;
-        assert!(deleted.call(Frame::request(3005)).await.is_err());
+        assert!(
+            deleted
+                .call(Frame::request(request::AUTH_LIST_USER))
+                .await
+                .is_err()
+        );
     }
     assert!(offsets.is_sorted_by(|a, b| a < b), "{offsets:?}");
 }
@@ -438,7 +448,7 @@ async fn a_group_that_moved_back_after_a_hole_stays_there() {
 async fn a_group_whose_send_back_is_lost_receives_the_message_again() {
     let (cluster, to) = three_messages(small_segments(1)).await;
     let pulled = to.pull(&Pull::new(GROUP, TOPICS[0], 0, 0)).await.unwrap();
-    let back = Frame::request(36)
+    let back = Frame::request(request::CONSUMER_SEND_MSG_BACK)
         .with("group", GROUP)
         .with("delayLevel", 18);
     call_ok(&to, back.with("offset", pulled.records[0].position)).await;

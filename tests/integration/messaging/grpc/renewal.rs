@@ -2,6 +2,7 @@
 //! disturbed.
 
 use quorumlog_drills::simulator;
+use quorumlog_protocol::codes::request;
 use quorumlog_protocol::grpc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
 use tokio::time::{Instant, timeout};
@@ -16,7 +17,8 @@ const UNKNOWN: [&str; 2] = ["CPP", "9.9.9"];
 
 pub(super) async fn create_group(cluster: &Cluster, name: &str, is_orderly: bool) {
     let group = json!({"groupName": name, "consumeMessageOrderly": is_orderly});
-    let request = Frame::request(200).with_body(group.to_string());
+    let request =
+        Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(group.to_string());
     cluster.connect_leader().await.call(request).await.unwrap();
 }
 

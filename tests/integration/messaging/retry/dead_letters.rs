@@ -1,7 +1,7 @@
 //! The requests that list, resend and purge dead letters.
 
 use quorumlog_protocol::codes::request::{
-    LIST_DEAD_LETTERS as LIST, PURGE_DEAD_LETTERS as PURGE, RESEND_DEAD_LETTERS as RESEND,
+    self, LIST_DEAD_LETTERS as LIST, PURGE_DEAD_LETTERS as PURGE, RESEND_DEAD_LETTERS as RESEND,
 };
 use quorumlog_protocol::codes::response::NO_PERMISSION;
 use quorumlog_protocol::grpc::Code;
@@ -111,12 +111,16 @@ async fn a_resend_is_refused_unless_the_group_would_receive_the_message() {
     assert_refused(&broker, "--out-of-order").await;
     call_ok(&broker, Topic::new(RETRIES, 1).request().with("perm", 2)).await;
     assert_refused(&broker, "cannot be read").await;
-    call_ok(&broker, Frame::request(207).with("groupName", "g")).await;
+    call_ok(
+        &broker,
+        Frame::request(request::DELETE_SUBSCRIPTIONGROUP).with("groupName", "g"),
+    )
+    .await;
     assert_refused(&broker, "does not exist").await;
 }
 
 async fn unregister_consumer(broker: &Connection) {
-    let leave = Frame::request(35).with("clientID", "c");
+    let leave = Frame::request(request::UNREGISTER_CLIENT).with("clientID", "c");
     call_ok(broker, leave.with("consumerGroup", "g")).await;
 }
 
@@ -148,7 +152,12 @@ async fn a_grpc_group_receives_a_resent_message_with_all_of_its_attempts() {
         let broker = cluster.connect_leader().await;
         let group = json!({"groupName": "g", "retryMaxTimes": 1,
             "consumeMessageOrderly": is_orderly});
-        call_ok(&broker, Frame::request(200).with_body(group.to_string())).await;
+        call_ok(
+            &broker,
+            Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+                .with_body(group.to_string()),
+        )
+        .await;
         let client = Client::connect(grpc::address(&cluster, 0), "c").await;
         client.send(&grpc::message("t", "m", |_| {})).await;
         let other = client.receive(&grpc::poll("other", "t")).await;
@@ -249,7 +258,8 @@ async fn each_request_needs_rights_on_the_group_and_on_its_dead_letter_topic() {
             |(name, action)| json!({"resource": name, "actions": [action], "decision": "Allow"}),
         );
         let body = json!({"policies": [{"entries": entries}]}).to_string();
-        let allow = Frame::request(3006).with("subject", format!("User:{user}"));
+        let allow =
+            Frame::request(request::AUTH_CREATE_ACL).with("subject", format!("User:{user}"));
         call_ok(&root, allow.with_body(body)).await;
         let broker = connect(&identity(user), root.peer()).await;
         for code in [LIST, RESEND, PURGE] {

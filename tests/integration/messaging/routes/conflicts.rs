@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use quorumlog_protocol::codes::request;
+
 use super::several_groups::{single, two_clusters, until_routed};
 use super::{PATIENCE, TOPIC, route_at};
 use crate::common::prelude::*;
@@ -95,7 +97,7 @@ async fn deleting_a_route_fails_while_a_group_of_the_cluster_is_down() {
         .await
         .unwrap();
     let delete = |cluster: &str| {
-        Frame::request(216)
+        Frame::request(request::DELETE_TOPIC_IN_NAMESRV)
             .with("topic", TOPIC)
             .with("clusterName", cluster)
     };

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use futures_util::future::join_all;
 use quorumlog_drills::wire::HeaderKind;
+use quorumlog_protocol::codes::request;
 use tokio::time::{Instant, timeout_at};
 
 use super::TOPIC;
@@ -381,7 +382,11 @@ async fn a_group_that_holds_a_lock_gets_no_false_list() {
     let queue = json!({"brokerName": BROKER, "queueId": 0, "topic": TOPIC});
     let lock = json!({"clientId": "other", "consumerGroup": "g", "mqSet": [queue]});
     let leader = Member::new(0).start(&cluster, cluster.leader().await).await;
-    let locked = json_of(&leader, Frame::request(41).with_body(lock.to_string())).await;
+    let locked = json_of(
+        &leader,
+        Frame::request(request::LOCK_BATCH_MQ).with_body(lock.to_string()),
+    )
+    .await;
     assert_eq!(locked["lockOKMQSet"], json!([queue]));
     assert_left_alone(&cluster, &Member::new(0)).await;
 }

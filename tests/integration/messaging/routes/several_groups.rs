@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use quorumlog_protocol::codes::request;
+
 use super::{PATIENCE, TOPIC, route_at};
 use crate::common::prelude::*;
 
@@ -80,7 +82,7 @@ async fn a_built_in_name_server_rejects_another_group_with_its_own_broker_name()
     let cluster = Setup::default().start(TOPIC, 4).await;
     let naming = cluster.connect_name_server(0).await;
     let registration = |address: &str| {
-        Frame::request(103)
+        Frame::request(request::REGISTER_BROKER)
             .with("clusterName", "DefaultCluster")
             .with("brokerName", BROKER)
             .with("brokerId", 0)
@@ -110,7 +112,7 @@ async fn deleting_a_topic_in_one_cluster_keeps_the_route_of_another() {
     let naming = Connection::open(brokers.name_server, PATIENCE)
         .await
         .unwrap();
-    let delete = Frame::request(216)
+    let delete = Frame::request(request::DELETE_TOPIC_IN_NAMESRV)
         .with("topic", TOPIC)
         .with("clusterName", "A");
     naming.call(delete).await.unwrap();

@@ -11,6 +11,7 @@ use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use quorumlog_drills::wire::Popped;
+use quorumlog_protocol::codes::request;
 
 use super::{WITHIN, each, output, run};
 use crate::common::prelude::*;
@@ -66,7 +67,11 @@ impl Group {
     async fn create(to: &Connection, name: &str, mode: Mode, steps: &[Step]) -> Group {
         to.create_topic(&Topic::new(name, QUEUES)).await.unwrap();
         let settings = json!({"groupName": name}).to_string();
-        call_ok(to, Frame::request(200).with_body(settings)).await;
+        call_ok(
+            to,
+            Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(settings),
+        )
+        .await;
         let mut group = Group {
             name: name.to_string(),
             mode,

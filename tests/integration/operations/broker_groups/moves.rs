@@ -2,8 +2,9 @@
 
 mod fixture;
 
-use quorumlog_client::Request;
+use quorumlog_client::RawRequest;
 use quorumlog_migration::{self as migration, MoveError};
+use quorumlog_protocol::codes::request;
 
 use self::fixture::{Client, NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;
@@ -26,25 +27,29 @@ async fn populate(site: &Site) {
     )
     .await;
     let mode = json!({"topic": TOPIC, "consumerGroup": "stopped", "mode": "POP"});
-    call_ok(&site.old, Frame::request(401).with_body(mode.to_string())).await;
+    call_ok(
+        &site.old,
+        Frame::request(request::SET_MESSAGE_REQUEST_MODE).with_body(mode.to_string()),
+    )
+    .await;
     add_user(&site.old, "ann", Some(TOPIC)).await;
 }
 
 /// Asserts that the new group has everything that [`populate`] has created.
 async fn assert_copied(site: &Site) {
-    let group = Frame::request(352).with("group", "stopped");
+    let group = Frame::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with("group", "stopped");
     for request in [
-        Frame::request(351).with("topic", TOPIC),
+        Frame::request(request::GET_TOPIC_CONFIG).with("topic", TOPIC),
         group,
-        Frame::request(402),
-        Frame::request(3010),
+        Frame::request(request::GET_ALL_MESSAGE_REQUEST_MODE),
+        Frame::request(request::AUTH_LIST_ACL),
     ] {
         assert_eq!(
             json_of(&site.new, request.clone()).await,
             json_of(&site.old, request).await
         );
     }
-    let query = Frame::request(14)
+    let query = Frame::request(request::QUERY_CONSUMER_OFFSET)
         .with("consumerGroup", "stopped")
         .with("topic", TOPIC)
         .with("queueId", 0)
@@ -78,11 +83,11 @@ async fn an_addition_is_interrupted_after_each_request_and_a_repetition_complete
             return assert!(requests > 50);
         }
         for deletion in [
-            Frame::request(215).with("topic", TOPIC),
-            Frame::request(207)
+            Frame::request(request::DELETE_TOPIC_IN_BROKER).with("topic", TOPIC),
+            Frame::request(request::DELETE_SUBSCRIPTIONGROUP)
                 .with("groupName", "stopped")
                 .with("cleanOffset", true),
-            Frame::request(3003).with("username", "ann"),
+            Frame::request(request::AUTH_DELETE_USER).with("username", "ann"),
         ] {
             call_ok(&site.new, deletion).await;
         }
@@ -97,9 +102,17 @@ async fn a_priority_topic_keeps_its_type_and_its_factor_in_a_new_group() {
     let factor = json!({"attributes": {"+priority.factor": "80"}});
     site.create_group("stopped", factor).await;
     site.add(&site.context()).await.unwrap();
-    let topic = json_of(&site.new, Frame::request(351).with("topic", TOPIC)).await;
+    let topic = json_of(
+        &site.new,
+        Frame::request(request::GET_TOPIC_CONFIG).with("topic", TOPIC),
+    )
+    .await;
     assert_eq!(topic["attributes"]["message.type"], "PRIORITY");
-    let group = json_of(&site.new, Frame::request(352).with("group", "stopped")).await;
+    let group = json_of(
+        &site.new,
+        Frame::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with("group", "stopped"),
+    )
+    .await;
     assert_eq!(group["attributes"]["priority.factor"], "80");
 }
 
@@ -110,7 +123,11 @@ async fn a_protected_group_stays_protected_in_a_new_group() {
     let settings = json!({"consumeBroadcastEnable": false, "attributes": {"+keep.unread": TOPIC}});
     site.create_group("stopped", settings).await;
     site.add(&site.context()).await.unwrap();
-    let group = json_of(&site.new, Frame::request(352).with("group", "stopped")).await;
+    let group = json_of(
+        &site.new,
+        Frame::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with("group", "stopped"),
+    )
+    .await;
     assert_eq!(group["attributes"]["keep.unread"], TOPIC);
 }
 
@@ -124,7 +141,8 @@ async fn the_settings_of_a_group_that_a_heartbeat_has_created_are_copied_or_repo
     let put = async |settings: Value| {
         call_ok(
             &site.new,
-            Frame::request(200).with_body(settings.to_string()),
+            Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+                .with_body(settings.to_string()),
         )
         .await;
     };
@@ -136,7 +154,7 @@ async fn the_settings_of_a_group_that_a_heartbeat_has_created_are_copied_or_repo
     }
     site.add(&site.context()).await.unwrap();
     for group in ["disabled", "tuned"] {
-        let request = Frame::request(352).with("group", group);
+        let request = Frame::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with("group", group);
         assert_eq!(
             json_of(&site.new, request.clone()).await,
             json_of(&site.old, request).await
@@ -280,7 +298,7 @@ async fn add_beside(site: &Site, change: impl Future<Output = ()>) -> Result<(),
 async fn an_addition_follows_the_changes_during_its_wait() {
     let site = Site::start(1).await;
     populate(&site).await;
-    let deletion = |name| Frame::request(215).with("topic", name);
+    let deletion = |name| Frame::request(request::DELETE_TOPIC_IN_BROKER).with("topic", name);
     call_ok(&site.old, put_topic("deleted")).await;
     call_ok(&site.old, put_topic("grown")).await;
     call_ok(&site.old, put_topic("write-only").with("readQueueNums", 0)).await;
@@ -293,8 +311,8 @@ async fn an_addition_follows_the_changes_during_its_wait() {
     };
     add_beside(&site, change).await.unwrap();
     assert_copied(&site).await;
-    let old = json_of(&site.old, Frame::request(21)).await;
-    let new = json_of(&site.new, Frame::request(21)).await;
+    let old = json_of(&site.old, Frame::request(request::GET_ALL_TOPIC_CONFIG)).await;
+    let new = json_of(&site.new, Frame::request(request::GET_ALL_TOPIC_CONFIG)).await;
     for name in ["deleted", "created", "grown", "write-only"] {
         assert_eq!(new["topicConfigTable"][name], old["topicConfigTable"][name]);
     }
@@ -326,19 +344,23 @@ async fn contradicting_settings_stop_an_addition() {
 async fn only_a_super_user_with_the_cluster_secret_reads_passwords() {
     let site = Site::start(1).await;
     populate(&site).await;
-    let users = json_of(&site.old, Frame::request(3005).with("withPasswords", true)).await;
+    let users = json_of(
+        &site.old,
+        Frame::request(request::AUTH_LIST_USER).with("withPasswords", true),
+    )
+    .await;
     assert!(!users.to_string().contains("planted"), "{users}");
     let acl = json!({"subject": "User:ann", "policies": [{"entries": [
         {"resource": "Cluster:DefaultCluster", "actions": ["Get"], "decision": "Allow"},
     ]}]});
     call_ok(
         &site.old,
-        Frame::request(3007)
+        Frame::request(request::AUTH_UPDATE_ACL)
             .with("subject", "User:ann")
             .with_body(acl.to_string()),
     )
     .await;
-    let request = Request::new(3005).with("withPasswords", true);
+    let request = RawRequest::new(3005).with("withPasswords", true);
     for (user, expected) in [
         ("root", Some(true)),
         ("ann", Some(false)),

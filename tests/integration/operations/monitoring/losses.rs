@@ -1,6 +1,6 @@
 //! Reports of the losses that retention and limits permit.
 
-use quorumlog_protocol::codes::request::GET_CONSUME_STATS;
+use quorumlog_protocol::codes::request::{self, GET_CONSUME_STATS};
 
 use crate::common::prelude::*;
 use crate::messaging::retention::{KEYS, displace};
@@ -108,7 +108,11 @@ async fn check_offset_limit(key: &str, limit: i32, slave_read: &str) {
         subscribe(node, "client", "late", "t").await;
         let manual = json!({"clientID": "manual", "consumerDataSet": [{"groupName": "manual",
             "consumeType": "CONSUME_ACTIVELY", "messageModel": "CLUSTERING"}]});
-        call_ok(node, Frame::request(34).with_body(manual.to_string())).await;
+        call_ok(
+            node,
+            Frame::request(request::HEART_BEAT).with_body(manual.to_string()),
+        )
+        .await;
     }
     for (node, expected) in [(&follower, 1), (&leader, 2)] {
         let refused = format!("{:?}", node.pull(&Pull::new("late", "t", 0, 0)).await);

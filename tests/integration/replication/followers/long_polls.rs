@@ -147,7 +147,7 @@ async fn a_parked_pull_ends_at_its_deadline_or_a_reset_and_survives_a_failover()
     let mut pulls = group.park(pull(TOPIC, 1), 1).await;
     let other = pull(TOPIC, 1).with("consumerGroup", "other");
     let mut others = group.park(other, 1).await;
-    let reset = Frame::request(222)
+    let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET)
         .with("topic", TOPIC)
         .with("group", GROUP);
     call_ok(&group.leader, reset.with("timestamp", 0)).await;
@@ -229,11 +229,19 @@ async fn a_parked_poll_does_not_recreate_its_deleted_group() {
 }
 
 async fn delete_group(leader: &Connection, name: &str) {
-    call_ok(leader, Frame::request(207).with("groupName", name)).await;
+    call_ok(
+        leader,
+        Frame::request(request::DELETE_SUBSCRIPTIONGROUP).with("groupName", name),
+    )
+    .await;
 }
 
 async fn has_group(leader: &Connection, prefix: &str) -> bool {
-    let listed = call_ok(leader, Frame::request(201)).await;
+    let listed = call_ok(
+        leader,
+        Frame::request(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG),
+    )
+    .await;
     String::from_utf8_lossy(&listed.body).contains(prefix)
 }
 

@@ -4,6 +4,7 @@ mod faults;
 
 use quorumlog_client::status::{GroupReport, State};
 use quorumlog_drills::wire::{Identity, Signer};
+use quorumlog_protocol::codes::request;
 use quorumlog_raft::log::identity_of;
 
 use super::{BROKER, Sent, TOPIC, first_message, group_keys};
@@ -93,7 +94,7 @@ async fn every_controller_address_directs_mqadmin_to_the_leader() {
         let connection = Connection::open(address, Duration::from_secs(3)).await;
         let reply = connection
             .unwrap()
-            .call(Frame::request(1005))
+            .call(Frame::request(request::CONTROLLER_GET_METADATA_INFO))
             .await
             .unwrap();
         assert_eq!(reply.ext["controllerLeaderAddress"], leader, "{controller}");

@@ -2,6 +2,7 @@
 
 use futures_util::{StreamExt, stream};
 use procfs::process::Process;
+use quorumlog_protocol::codes::request;
 
 use super::{is_debug_server, raise_descriptor_limit, terms};
 use crate::common::prelude::*;
@@ -95,7 +96,10 @@ async fn a_node_holds_and_reports_the_offsets_of_10_000_groups_with_three_topics
     // The node has counted its state again after this time.
     sleep(Duration::from_secs(2)).await;
     commit_everywhere(&leader, "late".to_string()).await;
-    let stats = leader.call(Frame::request(317)).await.unwrap();
+    let stats = leader
+        .call(Frame::request(request::GET_BROKER_CONSUME_STATS))
+        .await
+        .unwrap();
     let queues = text_of(&stats).matches("consumerOffset").count();
     assert_eq!(queues, (GROUPS + 1) * TOPICS.len() * QUEUES as usize);
 }

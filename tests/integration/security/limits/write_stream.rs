@@ -1,6 +1,7 @@
 //! Attacks on the write stream that all clients of a node share, with the default Raft timers.
 
 use bytes::Bytes;
+use quorumlog_protocol::codes::request;
 
 use super::*;
 
@@ -53,7 +54,7 @@ const FLOODS: [Flood; 3] = [
 ];
 
 fn commit(number: usize) -> Frame {
-    let request = Frame::request(15)
+    let request = Frame::request(request::UPDATE_CONSUMER_OFFSET)
         .with("consumerGroup", "big")
         .with("topic", "big");
     request.with("queueId", 0).with("commitOffset", number)

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use quorumlog_protocol::codes::request;
 use tokio::time::Instant;
 
 use crate::common::grpc::{self, Client};
@@ -231,7 +232,11 @@ async fn rounds_with_ten_thousand_protected_groups_do_not_delay_sends() {
         let updates = (0..100).map(|number| {
             let settings = json!({"groupName": format!("g{hundred}-{number}"),
                 "consumeBroadcastEnable": false, "attributes": {"+keep.unread": TOPIC}});
-            call_ok(&to, Frame::request(200).with_body(settings.to_string()))
+            call_ok(
+                &to,
+                Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+                    .with_body(settings.to_string()),
+            )
         });
         futures_util::future::join_all(updates).await;
     }

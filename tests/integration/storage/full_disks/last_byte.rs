@@ -2,6 +2,7 @@
 //! reserve and segment size.
 
 use quorumlog_drills::cluster::disk::{Disk, Disks, Kind};
+use quorumlog_protocol::codes::request;
 
 use super::{TOPIC, deleting_on_request, probe};
 use crate::common::prelude::*;
@@ -72,7 +73,9 @@ async fn assert_freed(case: Case) {
             cluster.restart_dead().await;
             to = cluster.connect(0).await;
         }
-        let response = to.call(Frame::request(329)).await;
+        let response = to
+            .call(Frame::request(request::DELETE_EXPIRED_COMMITLOG))
+            .await;
         (!oldest.exists()).then_some(()).ok_or(response)
     })
     .await;

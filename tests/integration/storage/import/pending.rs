@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorumlog_broker::import::{Import, load_conf};
 use quorumlog_config::Config;
 use quorumlog_drills::simulator::wall_ms;
+use quorumlog_protocol::codes::request;
 use quorumlog_runtime::env::{Clock, Env};
 
 use super::fixture::{PATIENCE, POLL, Site};
@@ -129,7 +130,7 @@ async fn import_and_wait(mut cluster: Cluster) {
     }
     // The receipt that RocketMQ issued is valid, and no other receipt is.
     for (pop_ms, is_valid) in [(1000, false), (1001, true)] {
-        let change = Frame::request(200_053)
+        let change = Frame::request(request::CHANGE_MESSAGE_INVISIBLETIME)
             .with("consumerGroup", "g")
             .with("topic", "Popped");
         let change = change
@@ -141,7 +142,9 @@ async fn import_and_wait(mut cluster: Cluster) {
     }
 
     // Only the segments with messages older than fileReservedTime expire.
-    node.call(Frame::request(329)).await.unwrap();
+    node.call(Frame::request(request::DELETE_EXPIRED_COMMITLOG))
+        .await
+        .unwrap();
     let has_expired = async || matches!(min_offset(&node, "Old", 0).await, Ok(1..));
     until("the old messages expire", has_expired).await;
     assert_eq!(min_offset(&node, "Recent", 0).await.unwrap(), 0);

@@ -20,6 +20,7 @@ use quorumlog_drills::simulator;
 use quorumlog_drills::wire::{HeaderKind, Identity};
 use quorumlog_migration::{self as migration, Addition, Context, MoveError, Timing};
 use quorumlog_protocol::access::{Credentials, Secret};
+use quorumlog_protocol::codes::request;
 use quorumlog_runtime::env::{Net, PeerListener, PeerStream};
 use tempfile::TempDir;
 use tokio::io::AsyncWrite;
@@ -88,7 +89,7 @@ fn as_user(name: &str, net: Arc<dyn Net>) -> Connector {
 
 /// Returns the request that gives a topic one queue.
 pub fn put_topic(name: &str) -> Frame {
-    Frame::request(17)
+    Frame::request(request::UPDATE_AND_CREATE_TOPIC)
         .with("topic", name)
         .with("defaultTopic", "TBW102")
         .with("readQueueNums", 1)
@@ -155,7 +156,8 @@ impl Site {
         settings["groupName"] = json!(name);
         call_ok(
             &self.old,
-            Frame::request(200).with_body(settings.to_string()),
+            Frame::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+                .with_body(settings.to_string()),
         )
         .await;
         self.old.commit_offset(name, TOPIC, 0, 0).await.unwrap();
@@ -297,7 +299,7 @@ impl Client {
         let heartbeat = json!({"clientID": "c", "consumerDataSet": [consumer]});
         call_ok(
             &connection,
-            Frame::request(34).with_body(heartbeat.to_string()),
+            Frame::request(request::HEART_BEAT).with_body(heartbeat.to_string()),
         )
         .await;
         self.offsets.borrow_mut().entry(OLD).or_default();
