@@ -44,7 +44,7 @@ use super::view::Views;
 use super::{before_start, view};
 use crate::log::{Log, LogReader, OpenError, Options, Vote, check_readable, lost_vote};
 use crate::peer::{self, CatchUp, Identity, Links, Network};
-use crate::storage::{LogStore, Machine, RaftNode};
+use crate::storage::{LogStore, MachineAdapter, RaftNode};
 use crate::types::{BoxError, DATA_VOTERS_MIN, NodeName, PeerService, StateMachine};
 
 /// Builds the state machine from the recovered log.
@@ -83,7 +83,7 @@ struct Recovered {
     us: Identity,
     mode: Mode,
     store: LogStore,
-    machine: Machine,
+    machine: MachineAdapter,
 }
 
 /// The destination of fatal errors. It ignores them during a shutdown, which stops the core.
@@ -205,7 +205,7 @@ async fn recover(
     let reader = log.reader();
     let machine = blocking(&env, move || make(reader)).await?;
     let machine = machine.map_err(|error| StartError::State(error.to_string()))?;
-    let machine = Machine::new(log.clone(), machine).map_err(core_error)?;
+    let machine = MachineAdapter::new(log.clone(), machine).map_err(core_error)?;
     let store = LogStore {
         node: config.node,
         log,

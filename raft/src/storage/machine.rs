@@ -45,7 +45,7 @@ type Meta = SnapshotMeta<TermId, RaftMembership>;
 type MachineSnapshot = Snapshot<TermId, RaftMembership, SnapshotData>;
 
 /// Wraps the caller's state machine for openraft.
-pub(crate) struct Machine {
+pub(crate) struct MachineAdapter {
     pub(super) log: Log,
     /// The mutex only makes the type `Sync`. It is never locked, because openraft calls through
     /// `&mut self`.
@@ -60,10 +60,10 @@ pub(crate) struct Machine {
     applied: watch::Sender<AppliedAt>,
 }
 
-impl Machine {
+impl MachineAdapter {
     /// Wraps `machine`, resuming at its restored checkpoint. Fails if the log has been purged
     /// beyond that checkpoint.
-    pub fn new(log: Log, machine: Box<dyn StateMachine>) -> io::Result<Machine> {
+    pub fn new(log: Log, machine: Box<dyn StateMachine>) -> io::Result<MachineAdapter> {
         let mark = machine.restored();
         let (restored, purged) = (
             mark.as_ref().map(|mark| mark.id.index),
@@ -77,7 +77,7 @@ impl Machine {
             return Err(io::Error::other(text));
         }
         let (applied, _) = watch::channel(AppliedAt::default());
-        let mut this = Machine {
+        let mut this = MachineAdapter {
             log,
             inner: Mutex::new(machine),
             mark: None,
@@ -229,7 +229,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotData {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for MachineAdapter {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotData;
 

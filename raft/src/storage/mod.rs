@@ -10,11 +10,11 @@ mod reply;
 mod runtime;
 
 pub(crate) use log_store::{LogStore, log_entry, new_entry};
-pub(crate) use machine::{AppliedAt, Machine, SnapshotData};
+pub(crate) use machine::{AppliedAt, MachineAdapter, SnapshotData};
 pub(crate) use reply::Reply;
 
 /// The openraft instance of a node.
-pub(crate) type RaftNode = openraft::Raft<entry::TypeConfig, Machine>;
+pub(crate) type RaftNode = openraft::Raft<entry::TypeConfig, MachineAdapter>;
 
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use openraft::{OptionalSend, StorageError, StoredMembership};
 use quorumlog_runtime::env::{Env, WriterMode};
 
 use super::entry::{RaftLogId, RaftMembership, TermId, TypeConfig, entry_id};
-use super::{LogStore, Machine, SnapshotData};
+use super::{LogStore, MachineAdapter, SnapshotData};
 use crate::log::{FlushMode, Log, Options};
 use crate::types::{AppliedMark, Committed, StateMachine};
 
@@ -28,12 +28,12 @@ impl StateMachine for Stateless {
     fn advance(&mut self, _: &Committed) {}
 }
 
-/// Adapts [`Machine`] to the suite.
+/// Adapts [`MachineAdapter`] to the suite.
 ///
 /// The suite applies entries that were never in a log, so this wrapper assigns their positions and
 /// commits them. The suite also builds and installs snapshots at run time, which a node never does,
 /// so the wrapper emulates that. The retention scenarios test real snapshot installation.
-struct Positioned(Machine, Option<SnapshotData>);
+struct Positioned(MachineAdapter, Option<SnapshotData>);
 
 impl RaftStateMachine<TypeConfig> for Positioned {
     type SnapshotData = SnapshotData;
@@ -111,7 +111,7 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
             ..Env::real()
         };
         let log = Log::open(options, &env).expect("a fresh directory opens");
-        let machine = Machine::new(log.clone(), Box::new(Stateless))
+        let machine = MachineAdapter::new(log.clone(), Box::new(Stateless))
             .expect("an empty state machine is accepted");
         let store = LogStore {
             node: 0,

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorumlog_protocol::header::SentExt;
 
+use super::failure::Outcome;
 use super::produce::SendRequest;
-use super::refusal::Outcome;
 
 /// Delivers the outcome of one request to its client.
 ///

@@ -4,7 +4,7 @@ use quorumlog_protocol::access::Denied;
 use quorumlog_protocol::body::BodyError;
 use quorumlog_protocol::frame::truncate_remark;
 use quorumlog_protocol::header::FieldError;
-use quorumlog_raft::{NodeId, ProposeError, Refusal as LogRefusal};
+use quorumlog_raft::{NodeId, ProposeError, Refusal};
 
 use super::response::ClientResponse;
 
@@ -13,14 +13,15 @@ const NO_FREE_BYTES: &str =
     ", or its file system lacks inodes or reports a size of 0 (see `quorumlog status`)";
 
 /// The response to a request, or the reason why there is none.
-pub type Outcome = Result<ClientResponse, Refusal>;
+pub type Outcome = Result<ClientResponse, Failure>;
 
-/// The reason why a request has no result.
+/// The reason why a request has no result: a refusal, or an unknown result.
 ///
-/// Every variant except [`Refusal::Unknown`] is definite: the write is in no log and never will
-/// be. Each transport maps refusals to its own status codes.
+/// Every variant except [`Failure::Unknown`] is a refusal: the write is in no log and never will
+/// be. [`Failure::NoQuorum`] is RocketMQ's `IN_SYNC_REPLICAS_NOT_ENOUGH`. Each transport maps the
+/// variants to its own status codes.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum Refusal {
+pub enum Failure {
     /// The request failed a check. A retry of the same request fails in the same way.
     #[error("{message}")]
     Invalid {
@@ -76,7 +77,7 @@ pub enum Refusal {
     #[error("{0}")]
     Unknown(String),
     /// No majority can store the write, because the tail has filled the disk of a witness.
-    #[error("{}", LogRefusal::WitnessFull)]
+    #[error("{}", Refusal::WitnessFull)]
     WitnessFull,
     /// The local state lacks the requested item, but a node with newer state may have it. Holds the
     /// outcome to return if no other node has it. The router resolves this variant, so it is never
@@ -87,8 +88,8 @@ pub enum Refusal {
     /// so this variant is never forwarded.
     #[error("{full}. {advice}")]
     Held {
-        /// [`Refusal::DiskFull`] or [`Refusal::ReplicasFull`].
-        full: Box<Refusal>,
+        /// [`Failure::DiskFull`] or [`Failure::ReplicasFull`].
+        full: Box<Failure>,
         /// The cause whose removal would free space, and its remedy.
         advice: String,
     },
@@ -98,7 +99,7 @@ pub enum Refusal {
     CatchingUp(String),
 }
 
-quorumlog_tagged::tagged!(Refusal {
+quorumlog_tagged::tagged!(Failure {
     0 => Invalid { cause, message },
     1 => NoQuorum(text),
     2 => NotLeader { leader },
@@ -195,106 +196,106 @@ quorumlog_tagged::tagged!(Cause {
 });
 
 impl Cause {
-    /// Returns a [`Refusal::Invalid`] with this cause. The message may quote the request, so it
+    /// Returns a [`Failure::Invalid`] with this cause. The message may quote the request, so it
     /// is truncated to 4 KiB.
-    pub fn refusal(self, message: impl Into<String>) -> Refusal {
-        Refusal::Invalid {
+    pub fn refusal(self, message: impl Into<String>) -> Failure {
+        Failure::Invalid {
             cause: self,
             message: truncate_remark(message.into()),
         }
     }
 }
 
-impl Refusal {
+impl Failure {
     /// Returns the failed check, if the request was invalid.
     pub fn cause(&self) -> Option<Cause> {
         match self {
-            Refusal::Invalid { cause, .. } => Some(*cause),
+            Failure::Invalid { cause, .. } => Some(*cause),
             _ => None,
         }
     }
 
     /// Returns whether the write is in no log and never will be.
     pub fn is_definite(&self) -> bool {
-        !matches!(self, Refusal::Unknown(_))
+        !matches!(self, Failure::Unknown(_))
     }
 
     /// Returns whether another node, or this node a moment later, may serve the request.
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,
-            Refusal::NoQuorum(_)
-                | Refusal::NotLeader { .. }
-                | Refusal::Busy(_)
-                | Refusal::Unavailable(_)
-                | Refusal::CatchingUp(_)
+            Failure::NoQuorum(_)
+                | Failure::NotLeader { .. }
+                | Failure::Busy(_)
+                | Failure::Unavailable(_)
+                | Failure::CatchingUp(_)
         )
     }
 
-    /// Marks the refusal as based on local state that may be stale. See [`Refusal::NotHere`].
+    /// Marks the refusal as based on local state that may be stale. See [`Failure::NotHere`].
     #[must_use]
-    pub fn not_here(self) -> Refusal {
-        Refusal::NotHere(Box::new(Err(self)))
+    pub fn not_here(self) -> Failure {
+        Failure::NotHere(Box::new(Err(self)))
     }
 
     /// Converts the refusal into the error of a read. A read changes nothing, so every failure
-    /// except an invalid request and load becomes [`Refusal::Unavailable`].
+    /// except an invalid request and load becomes [`Failure::Unavailable`].
     #[must_use]
-    pub fn for_read(self) -> Refusal {
+    pub fn for_read(self) -> Failure {
         match self {
-            Refusal::Invalid { .. } | Refusal::NotHere(_) | Refusal::Busy(_) => self,
-            other => Refusal::Unavailable(other.to_string()),
+            Failure::Invalid { .. } | Failure::NotHere(_) | Failure::Busy(_) => self,
+            other => Failure::Unavailable(other.to_string()),
         }
     }
 }
 
 /// The error of an admin request: a remoting response code and its remark.
-impl From<(i32, String)> for Refusal {
-    fn from((code, remark): (i32, String)) -> Refusal {
+impl From<(i32, String)> for Failure {
+    fn from((code, remark): (i32, String)) -> Failure {
         Cause::Admin(code).refusal(remark)
     }
 }
 
-impl From<Denied> for Refusal {
-    fn from(denied: Denied) -> Refusal {
+impl From<Denied> for Failure {
+    fn from(denied: Denied) -> Failure {
         Cause::Denied.refusal(denied.to_string())
     }
 }
 
-impl From<FieldError> for Refusal {
-    fn from(error: FieldError) -> Refusal {
+impl From<FieldError> for Failure {
+    fn from(error: FieldError) -> Failure {
         Cause::Malformed.refusal(error.to_string())
     }
 }
 
-impl From<BodyError> for Refusal {
-    fn from(error: BodyError) -> Refusal {
+impl From<BodyError> for Failure {
+    fn from(error: BodyError) -> Failure {
         Cause::Malformed.refusal(error.to_string())
     }
 }
 
-impl From<LogRefusal> for Refusal {
-    fn from(refusal: LogRefusal) -> Refusal {
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Failure {
         match refusal {
-            LogRefusal::NotLeader { leader } => Refusal::NotLeader { leader },
-            LogRefusal::NotReady => Refusal::NotLeader { leader: None },
-            LogRefusal::DiskFull { free, reserve } => Refusal::DiskFull { free, reserve },
-            LogRefusal::ReplicasFull => Refusal::ReplicasFull,
-            LogRefusal::WitnessFull => Refusal::WitnessFull,
-            LogRefusal::TooLarge { bytes, limit } => Refusal::TooLarge { bytes, limit },
-            other @ (LogRefusal::NoLease { .. }
-            | LogRefusal::ReplicasStalled
-            | LogRefusal::ReplicasBehind
-            | LogRefusal::Stopping) => Refusal::NoQuorum(other.to_string()),
+            Refusal::NotLeader { leader } => Failure::NotLeader { leader },
+            Refusal::NotReady => Failure::NotLeader { leader: None },
+            Refusal::DiskFull { free, reserve } => Failure::DiskFull { free, reserve },
+            Refusal::ReplicasFull => Failure::ReplicasFull,
+            Refusal::WitnessFull => Failure::WitnessFull,
+            Refusal::TooLarge { bytes, limit } => Failure::TooLarge { bytes, limit },
+            other @ (Refusal::NoLease { .. }
+            | Refusal::ReplicasStalled
+            | Refusal::ReplicasBehind
+            | Refusal::Stopping) => Failure::NoQuorum(other.to_string()),
         }
     }
 }
 
-impl From<ProposeError> for Refusal {
-    fn from(error: ProposeError) -> Refusal {
+impl From<ProposeError> for Failure {
+    fn from(error: ProposeError) -> Failure {
         match error {
             ProposeError::Refused(refusal) => refusal.into(),
-            ProposeError::Unknown(why) => Refusal::Unknown(why),
+            ProposeError::Unknown(why) => Failure::Unknown(why),
         }
     }
 }
@@ -303,12 +304,12 @@ impl From<ProposeError> for Refusal {
 mod tests {
     use super::*;
 
-    /// gRPC reports [`Refusal::Unavailable`] with its code for missing replicas.
+    /// gRPC reports [`Failure::Unavailable`] with its code for missing replicas.
     #[test]
     fn a_read_that_waits_for_memory_stays_busy() {
-        let busy = Refusal::Busy("memory".into());
+        let busy = Failure::Busy("memory".into());
         assert_eq!(busy.clone().for_read(), busy);
-        let missing = Refusal::NoQuorum("why".into()).for_read();
-        assert_eq!(missing, Refusal::Unavailable("why".into()));
+        let missing = Failure::NoQuorum("why".into()).for_read();
+        assert_eq!(missing, Failure::Unavailable("why".into()));
     }
 }

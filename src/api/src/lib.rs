@@ -13,13 +13,13 @@
 mod caller;
 mod channel;
 mod consume;
+mod failure;
 mod layout;
 mod membership;
 mod pop;
 mod produce;
 mod reason;
 pub mod reasons;
-mod refusal;
 mod request;
 mod response;
 
@@ -32,6 +32,7 @@ pub use consume::{
     PullStatus, QueryOffsetRequest, QueuePosition, QueuePositionRequest, UnlockRequest,
     UnregisterRequest,
 };
+pub use failure::{Cause, Failure, Outcome};
 pub use layout::{GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse};
 pub use membership::{
     MemberCursor, MemberRecord, MembersRequest, MembersResponse, Presence, Process,
@@ -46,7 +47,6 @@ pub use produce::{
     ReplyRequest, SendBackRequest, SendRequest, SendResponse, TypedSend,
 };
 pub use reason::{Names, Reason};
-pub use refusal::{Cause, Outcome, Refusal};
 pub use request::REPLY_WITHIN;
 pub use request::{
     ClientRequest, NodeReportRequest, Payload, ProposeRequest, RequestKind, RouteRequest,

@@ -5,13 +5,13 @@ use serde::de::DeserializeOwned;
 
 use super::connection::{Connection, Connector};
 use super::error::ClientError;
-use super::exchange::{Request, Response};
+use super::exchange::{RawRequest, RawResponse};
 
 /// A request, and the function that decodes its response. It can be sent any number of times.
 pub struct Call<T> {
-    request: Request,
+    request: RawRequest,
     /// Receives a response with any code.
-    decode: fn(Response) -> Result<T, ClientError>,
+    decode: fn(RawResponse) -> Result<T, ClientError>,
 }
 
 /// A result that a group without a leader takes from its last known state.
@@ -24,21 +24,24 @@ pub struct LastKnown<T> {
 }
 
 impl<T> Call<T> {
-    pub(crate) fn new(request: Request, decode: fn(Response) -> Result<T, ClientError>) -> Call<T> {
+    pub(crate) fn new(
+        request: RawRequest,
+        decode: fn(RawResponse) -> Result<T, ClientError>,
+    ) -> Call<T> {
         Call { request, decode }
     }
 }
 
 impl Call<()> {
     /// Creates a call whose response has no content.
-    pub(crate) fn plain(request: Request) -> Call<()> {
+    pub(crate) fn plain(request: RawRequest) -> Call<()> {
         Call::new(request, |response| response.success().map(drop))
     }
 }
 
 impl<T: DeserializeOwned> Call<T> {
     /// Creates a call whose response has a JSON body.
-    pub(crate) fn json(request: Request) -> Call<T> {
+    pub(crate) fn json(request: RawRequest) -> Call<T> {
         Call::new(request, |response| response.success()?.json())
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::Connection;
 use super::error::ClientError;
-use super::exchange::Request;
+use super::exchange::RawRequest;
 
 /// The bit of a pull's `sysFlag` that indicates a `subscription` field.
 const PULL_HAS_SUBSCRIPTION: i32 = 1 << 2;
@@ -104,7 +104,7 @@ impl Connection {
         kind: &str,
         expression: &str,
     ) -> Result<PullResult, ClientError> {
-        let request = Request::new(code::PULL_MESSAGE)
+        let request = RawRequest::new(code::PULL_MESSAGE)
             .with("consumerGroup", &pull.group)
             .with("topic", &pull.topic)
             .with("queueId", pull.queue_id)
@@ -137,7 +137,7 @@ impl Connection {
     ///
     /// Fails like [`Connection::call`]. A key without messages is not an error.
     pub async fn query_messages(&self, topic: &str, key: &str) -> Result<QueryResult, ClientError> {
-        let request = Request::new(code::QUERY_MESSAGE)
+        let request = RawRequest::new(code::QUERY_MESSAGE)
             .with("topic", topic)
             .with("key", key)
             .with("maxNum", QUERY_MESSAGES_MAX)
@@ -163,7 +163,7 @@ impl Connection {
     ///
     /// Fails like [`Connection::call`].
     pub async fn view_message(&self, position: u64) -> Result<Option<StoredMessage>, ClientError> {
-        let request = Request::new(code::VIEW_MESSAGE_BY_ID).with("offset", position as i64);
+        let request = RawRequest::new(code::VIEW_MESSAGE_BY_ID).with("offset", position as i64);
         let reply = self.request(&request).await?;
         if RemarkCause::of(reply.code, &reply.remark) == Some(RemarkCause::NoMessage) {
             return Ok(None);
@@ -177,7 +177,7 @@ impl Connection {
     ///
     /// Fails like [`Connection::call`].
     pub async fn create_topic(&self, topic: &str, queues: i32) -> Result<(), ClientError> {
-        let request = Request::new(code::UPDATE_AND_CREATE_TOPIC)
+        let request = RawRequest::new(code::UPDATE_AND_CREATE_TOPIC)
             .with("topic", topic)
             .with("defaultTopic", "TBW102")
             .with("readQueueNums", queues)
@@ -201,7 +201,7 @@ impl Connection {
         struct RuntimeInfo {
             table: BTreeMap<String, String>,
         }
-        let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with("brief", true);
+        let request = RawRequest::new(code::GET_BROKER_RUNTIME_INFO).with("brief", true);
         let deadline = Instant::now() + FIRST_SAMPLE_WAIT;
         loop {
             match self.call(&request).await {

@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::error::ClientError;
-use super::exchange::{Request, Response};
+use super::exchange::{RawRequest, RawResponse};
 
 /// Minimum free space in the receive buffer before each read, in bytes.
 const READ_BYTES: usize = 16 * 1024;
@@ -88,7 +88,7 @@ impl Connector {
     /// # Errors
     ///
     /// Fails as [`Connector::connect`] and [`Connection::call`] do.
-    pub async fn call(&self, to: &str, request: &Request) -> Result<Response, ClientError> {
+    pub async fn call(&self, to: &str, request: &RawRequest) -> Result<RawResponse, ClientError> {
         self.connect(to).await?.call(request).await
     }
 
@@ -145,7 +145,7 @@ impl Connection {
     /// # Errors
     ///
     /// Fails if the request times out, the connection closes, or a frame is malformed.
-    pub async fn request(&self, request: &Request) -> Result<Response, ClientError> {
+    pub async fn request(&self, request: &RawRequest) -> Result<RawResponse, ClientError> {
         self.within_timeout(async {
             let mut transport = self.transport.lock().await;
             let opaque = transport.write(request, 0).await?;
@@ -153,7 +153,7 @@ impl Connection {
                 // Skip late responses to earlier requests, and requests from the server.
                 let frame = transport.read().await?;
                 if frame.header.is_response() && frame.header.opaque == opaque {
-                    return Ok(Response::from_frame(frame));
+                    return Ok(RawResponse::from_frame(frame));
                 }
             }
         })
@@ -165,7 +165,7 @@ impl Connection {
     /// # Errors
     ///
     /// Returns [`ClientError::Code`] for any other code, or an error of [`Connection::request`].
-    pub async fn call(&self, request: &Request) -> Result<Response, ClientError> {
+    pub async fn call(&self, request: &RawRequest) -> Result<RawResponse, ClientError> {
         self.request(request).await?.success()
     }
 
@@ -174,7 +174,7 @@ impl Connection {
     /// # Errors
     ///
     /// Fails if the write times out or the connection closes.
-    pub async fn send_oneway(&self, request: &Request) -> Result<(), ClientError> {
+    pub async fn send_oneway(&self, request: &RawRequest) -> Result<(), ClientError> {
         self.within_timeout(async {
             let mut transport = self.transport.lock().await;
             transport.write(request, FLAG_ONEWAY).await.map(drop)
@@ -213,9 +213,9 @@ struct Transport {
 
 impl Transport {
     /// Writes a request and returns the id (`opaque`) that its response will carry.
-    async fn write(&mut self, request: &Request, flag: i32) -> Result<i32, ClientError> {
+    async fn write(&mut self, request: &RawRequest, flag: i32) -> Result<i32, ClientError> {
         self.last_opaque = self.last_opaque.wrapping_add(1);
-        let Request { code, ext, body } = request;
+        let RawRequest { code, ext, body } = request;
         let mut ext = ext.clone();
         if let Some(credentials) = &self.credentials {
             signature::sign(&mut ext, body, credentials);

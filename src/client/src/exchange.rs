@@ -12,16 +12,16 @@ use super::error::ClientError;
 
 /// A remoting request. The connection assigns the request id (`opaque`) when it sends the request.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct RawRequest {
     pub(super) code: i32,
     pub(super) ext: SentExt,
     pub(super) body: Bytes,
 }
 
-impl Request {
+impl RawRequest {
     /// Creates an empty request with a code from [`quorumlog_protocol::codes::request`].
-    pub fn new(code: i32) -> Request {
-        Request {
+    pub fn new(code: i32) -> RawRequest {
+        RawRequest {
             code,
             ext: SentExt::new(),
             body: Bytes::new(),
@@ -29,13 +29,13 @@ impl Request {
     }
 
     /// Adds a header field (`extFields`). Add each name only once.
-    pub fn with(mut self, name: &'static str, value: impl Display) -> Request {
+    pub fn with(mut self, name: &'static str, value: impl Display) -> RawRequest {
         self.ext.push(name, value);
         self
     }
 
     /// Sets the body.
-    pub fn with_body(mut self, body: impl Into<Bytes>) -> Request {
+    pub fn with_body(mut self, body: impl Into<Bytes>) -> RawRequest {
         self.body = body.into();
         self
     }
@@ -43,7 +43,7 @@ impl Request {
 
 /// A remoting response with any code.
 #[derive(Clone, Debug)]
-pub struct Response {
+pub struct RawResponse {
     /// A code from [`quorumlog_protocol::codes::response`].
     pub code: i32,
     /// The server's explanation or warning; empty if the response has none.
@@ -54,10 +54,10 @@ pub struct Response {
     pub body: Bytes,
 }
 
-impl Response {
-    pub(super) fn from_frame(Frame { header, body, .. }: Frame) -> Response {
+impl RawResponse {
+    pub(super) fn from_frame(Frame { header, body, .. }: Frame) -> RawResponse {
         let remark = header.remark.unwrap_or_default();
-        Response {
+        RawResponse {
             code: header.code,
             remark: remark.as_str().to_string(),
             ext: header.ext,
@@ -66,7 +66,7 @@ impl Response {
     }
 
     /// Returns the response if its code is `SUCCESS`, and [`ClientError::Code`] otherwise.
-    pub(super) fn success(self) -> Result<Response, ClientError> {
+    pub(super) fn success(self) -> Result<RawResponse, ClientError> {
         match self.code {
             response::SUCCESS => Ok(self),
             code => Err(ClientError::Code {

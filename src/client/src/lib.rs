@@ -1,6 +1,6 @@
 //! Asynchronous client for RocketMQ's remoting protocol, used by nodes and by the CLI.
 //!
-//! A [`Connector`] opens a [`Connection`], which sends one [`Request`] at a time. Every network
+//! A [`Connector`] opens a [`Connection`], which sends one [`RawRequest`] at a time. Every network
 //! operation, including name resolution, is asynchronous, and every connect and request has a
 //! timeout. The client never retries a request: only the caller knows whether a retry is safe.
 //!
@@ -30,7 +30,7 @@ pub use call::{Call, LastKnown};
 pub use calls::{Pull, PullResult, QueryResult, StoredMessage};
 pub use connection::{Connection, Connector, resolves_to, split_addresses};
 pub use error::ClientError;
-pub use exchange::{Request, Response};
+pub use exchange::{RawRequest, RawResponse};
 pub use groups::{BrokerGroup, LostGroup, groups_of, merge_groups};
 pub use route::{BrokerData, ClusterInfo, QueueData, TopicRoute, decode_json};
 pub use send::{NewMessage, SendError, SendReceipt};

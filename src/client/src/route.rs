@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::connection::Connection;
 use super::error::ClientError;
-use super::exchange::{Request, Response};
+use super::exchange::{RawRequest, RawResponse};
 
 /// The brokers and queues of a topic (RocketMQ's `TopicRouteData`).
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -75,7 +75,7 @@ impl Connection {
     ///
     /// Fails like [`Connection::call`]. An unknown topic has the code `TOPIC_NOT_EXIST`.
     pub async fn route(&self, topic: &str) -> Result<TopicRoute, ClientError> {
-        let request = Request::new(code::GET_ROUTEINFO_BY_TOPIC)
+        let request = RawRequest::new(code::GET_ROUTEINFO_BY_TOPIC)
             .with("topic", topic)
             .with("acceptStandardJsonOnly", true);
         decode(&self.call(&request).await?.body)
@@ -87,7 +87,7 @@ impl Connection {
     ///
     /// Fails like [`Connection::call`].
     pub async fn cluster_info(&self) -> Result<ClusterInfo, ClientError> {
-        let request = Request::new(code::GET_BROKER_CLUSTER_INFO);
+        let request = RawRequest::new(code::GET_BROKER_CLUSTER_INFO);
         ClusterInfo::of(&self.call(&request).await?)
     }
 }
@@ -98,7 +98,7 @@ impl ClusterInfo {
     /// # Errors
     ///
     /// Returns [`ClientError::Malformed`] if the body is no such table.
-    pub fn of(reply: &Response) -> Result<ClusterInfo, ClientError> {
+    pub fn of(reply: &RawResponse) -> Result<ClusterInfo, ClientError> {
         let lost = reply.ext.text("lostBrokers").unwrap_or_default().split(',');
         let lost = lost.filter_map(|entry| entry.rsplit_once('/'));
         Ok(ClusterInfo {

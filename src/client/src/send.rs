@@ -7,7 +7,7 @@ use quorumlog_protocol::message::push_property;
 
 use super::connection::Connection;
 use super::error::ClientError;
-use super::exchange::{Request, Response};
+use super::exchange::{RawRequest, RawResponse};
 
 /// A message to send.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +67,7 @@ impl Connection {
             push_property(&mut properties, name, value);
         }
         // The field names are those of RocketMQ's `SendMessageRequestHeaderV2`.
-        let request = Request::new(code::SEND_MESSAGE_V2)
+        let request = RawRequest::new(code::SEND_MESSAGE_V2)
             .with("a", message.group)
             .with("b", message.topic)
             .with("c", "TBW102")
@@ -100,7 +100,7 @@ impl Connection {
 }
 
 /// Returns whether an error response guarantees that the message was not stored.
-fn proves_not_stored(reply: &Response) -> bool {
+fn proves_not_stored(reply: &RawResponse) -> bool {
     let marked = |prefix| reply.remark.starts_with(prefix);
     match reply.code {
         _ if marked("[UNKNOWN]") => false,

@@ -52,10 +52,10 @@ async fn a_late_response_is_not_returned_for_the_next_request() {
     let connection = connector.await.connect(LIVE).await.unwrap();
     let short = Duration::from_millis(20);
     let connection = connection.with_timeout(short);
-    let first = connection.call(&Request::new(1)).await;
+    let first = connection.call(&RawRequest::new(1)).await;
     assert_eq!(first.unwrap_err(), ClientError::Timeout(short));
     let connection = connection.with_timeout(Duration::from_secs(5));
-    connection.call(&Request::new(2)).await.unwrap();
+    connection.call(&RawRequest::new(2)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,7 +91,7 @@ async fn an_idle_connection_detects_that_the_server_closed_it() {
 #[tokio::test(start_paused = true)]
 async fn first_response_skips_unreachable_servers_but_not_error_codes() {
     let first = async |connector: &Connector, list: &str| {
-        let call = async |server: &Connection| server.call(&Request::new(1)).await;
+        let call = async |server: &Connection| server.call(&RawRequest::new(1)).await;
         let servers = split_addresses(list);
         connector.first_response(servers, call).await
     };

@@ -334,7 +334,7 @@ impl Account {
 
     /// Waits for the turn to receive a frame of `bytes` bytes. The frame may be received
     /// without a turn too, because the other frames may never be finished.
-    pub async fn large_frame_turn(&self, bytes: usize) -> LargeFramePermit {
+    pub async fn large_frame_permit(&self, bytes: usize) -> LargeFramePermit {
         let take = async |from: &Arc<Semaphore>, within| {
             let permit = from.clone().acquire_many_owned(u32::try_from(bytes).ok()?);
             timeout(within, permit).await.ok()?.ok()
@@ -363,7 +363,7 @@ impl Account {
 
     /// Waits until the address may start another write. Its connections are served in order. The
     /// wait can be cancelled.
-    pub async fn write_turn(&self, class: WriteClass) {
+    pub async fn wait_for_write_memory(&self, class: WriteClass) {
         let lane = &self.lane.writes[class as usize];
         let _first = lane.queue.lock().await;
         while !self.has_write_capacity(class) {
@@ -450,9 +450,9 @@ mod tests {
             stranger.set_stranger(true);
             stranger.set(MIB, [0; 2]);
         }
-        let _held = strangers[0].large_frame_turn(16 * MIB).await;
+        let _held = strangers[0].large_frame_permit(16 * MIB).await;
         let begun = Instant::now();
-        user.large_frame_turn(16 * MIB).await;
+        user.large_frame_permit(16 * MIB).await;
         assert!(begun.elapsed().is_zero() && !user.is_evicted());
     }
 
@@ -476,10 +476,10 @@ mod tests {
 
         let mut held = Vec::new();
         for _ in 0..4 {
-            held.push(hog.large_frame_turn(16 * MIB).await);
+            held.push(hog.large_frame_permit(16 * MIB).await);
         }
         let begun = Instant::now();
-        other.large_frame_turn(16 * MIB).await;
+        other.large_frame_permit(16 * MIB).await;
         assert_eq!(begun.elapsed(), Duration::ZERO);
         drop((hog, other));
         assert!(buffers.lanes.lock().is_empty());

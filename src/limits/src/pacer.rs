@@ -141,13 +141,13 @@ impl SendBudget {
         self.left_us.fetch_sub(time.as_micros() as i64, Relaxed);
     }
 
-    /// Returns whether a send must wait for [`SendBudget::turn`].
+    /// Returns whether a send must wait for [`SendBudget::wait`].
     pub fn is_spent(&self) -> bool {
         self.left_us.load(Relaxed) <= 0
     }
 
     /// Waits until a send may start.
-    pub async fn turn(&self) {
+    pub async fn wait(&self) {
         if !self.is_spent() {
             return;
         }
@@ -171,7 +171,7 @@ impl SendBudget {
         loop {
             if self.is_spent() {
                 let _first = lane.lock().await;
-                self.turn().await;
+                self.wait().await;
             }
             let begun = Instant::now();
             let polled = poll!(&mut work);
@@ -200,7 +200,7 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    /// The time after which a task must call [`Pacer::spend`] and [`Pacer::turn`] again.
+    /// The time after which a task must call [`Pacer::spend`] and [`Pacer::wait`] again.
     pub const SLICE: Duration = Duration::from_millis(1);
 
     /// Returns the budget of the sends from `origin`.
@@ -230,7 +230,7 @@ impl Pacer {
     }
 
     /// Waits until work may start.
-    pub async fn turn(&self, priority: Priority) {
+    pub async fn wait(&self, priority: Priority) {
         if self.has_budget(priority) {
             return;
         }
@@ -253,7 +253,7 @@ impl Pacer {
         loop {
             if !self.has_budget(Priority::Low) {
                 let _first = OptionFuture::from(lane.map(Mutex::lock)).await;
-                self.turn(Priority::Low).await;
+                self.wait(Priority::Low).await;
             }
             let begun = Instant::now();
             let polled = poll!(&mut work);
@@ -321,7 +321,7 @@ mod tests {
             for _ in 0..100 * Period::ROUNDS {
                 budget.spend(Pacer::SLICE);
                 sleep_ms(1).await;
-                budget.turn().await;
+                budget.wait().await;
             }
         };
         tokio::select! {

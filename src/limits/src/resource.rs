@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorumlog_api::{Owner, Refusal};
+use quorumlog_api::{Failure, Owner};
 
 use super::log_rate::LogRateLimit;
 
@@ -86,9 +86,9 @@ pub struct Exceeded {
     limit: u64,
 }
 
-impl From<Exceeded> for Refusal {
-    fn from(exceeded: Exceeded) -> Refusal {
-        Refusal::Busy(exceeded.to_string())
+impl From<Exceeded> for Failure {
+    fn from(exceeded: Exceeded) -> Failure {
+        Failure::Busy(exceeded.to_string())
     }
 }
 

@@ -127,7 +127,8 @@ impl Broker {
             .map_err(MoveError::at(&self.address))
     }
 
-    /// Sends an idempotent call, to the other nodes of a quorumlog group too if this node denies it.
+    /// Sends an idempotent call, to the other nodes of a quorumlog group too if this node denies
+    /// it.
     pub async fn ask<T>(&self, call: &Call<T>) -> Result<T, MoveError> {
         let ask = async |node: &Connection| node.ask(call).await;
         let result = Box::pin(self.attempt(ask)).await;

@@ -21,11 +21,18 @@ pub(super) fn wide_zones(round_trip_ms: u64) -> Zones {
 }
 
 pub(super) fn start_in(zones: Zones) -> Testbed {
-    let mut group = start(if zones.delay_ms > 60 {
-        DISTANT_TIMERS
-    } else {
-        ""
-    });
+    start_with(
+        zones,
+        if zones.delay_ms > 60 {
+            DISTANT_TIMERS
+        } else {
+            ""
+        },
+    )
+}
+
+fn start_with(zones: Zones, keys: &str) -> Testbed {
+    let mut group = start(keys);
     let network = group.network();
     network.set_zones(Some(zones));
     // The sockets buffer what the link carries in half a second.
@@ -90,7 +97,7 @@ fn a_failover_fails_no_send_if_the_other_follower_lacks_entries() {
 #[test]
 fn no_send_is_refused_while_a_new_leader_takes_over() {
     for at in [FOLLOWER, OTHER_FOLLOWER] {
-        let mut group = start_in(wide_zones(90));
+        let mut group = start_with(wide_zones(100), "writeHoldTimeout=650\n");
         let sends = paced(&mut group, at, 1000, 4, |_| send(100));
         group.run_for(2500);
         group.kill(LEADER);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_client::{ClientError, ClusterInfo, Connection, Connector, Request};
+use quorumlog_client::{ClientError, ClusterInfo, Connection, Connector, RawRequest};
 use quorumlog_config::Config;
 use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::group::{Process, Registered, Roster, RosterSource};
@@ -72,7 +72,7 @@ impl<'a> Lookup<'a> {
     /// Returns whether a name server of the last lookup remembers a replica with this broker's
     /// name. Returns `None` if one of them does not respond.
     pub async fn was_replicated(&self) -> Option<bool> {
-        let request = Request::new(code::GET_BROKER_CLUSTER_INFO)
+        let request = RawRequest::new(code::GET_BROKER_CLUSTER_INFO)
             .with(ALLOWS_PARTIAL, true)
             .with(WAS_REPLICATED, &self.config.broker_name);
         let mut remembers = false;
@@ -127,7 +127,7 @@ async fn list_at(
         None => (connector.connect(server).await?, None),
     };
     // `SETTLED_AFTER` covers a name server that has just started.
-    let request = Request::new(code::GET_BROKER_CLUSTER_INFO).with(ALLOWS_PARTIAL, true);
+    let request = RawRequest::new(code::GET_BROKER_CLUSTER_INFO).with(ALLOWS_PARTIAL, true);
     let mut cluster = ClusterInfo::of(&connection.call(&request).await?)?;
     let group = cluster.broker_addr_table.remove(&config.broker_name);
     let mut listing = Listing::new();
@@ -161,8 +161,8 @@ async fn registered_term(
 }
 
 /// Returns the request for the data version with which the broker at `address` has registered.
-pub(super) fn version_request(config: &Config, address: &str) -> Request {
-    Request::new(code::QUERY_DATA_VERSION)
+pub(super) fn version_request(config: &Config, address: &str) -> RawRequest {
+    RawRequest::new(code::QUERY_DATA_VERSION)
         .with("clusterName", &config.cluster)
         .with("brokerName", &config.broker_name)
         .with("brokerAddr", address)
@@ -171,7 +171,7 @@ pub(super) fn version_request(config: &Config, address: &str) -> Request {
 }
 
 async fn identify(connector: &Connector, address: &str) -> Result<Process, ClientError> {
-    let request = Request::new(code::GET_BROKER_HA_STATUS).with(IDENTIFY, true);
+    let request = RawRequest::new(code::GET_BROKER_HA_STATUS).with(IDENTIFY, true);
     connector.call(address, &request).await?.json()
 }
 

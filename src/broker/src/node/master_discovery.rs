@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_client::{ClientError, Connector, Request};
+use quorumlog_client::{ClientError, Connector, RawRequest};
 use quorumlog_config::Config;
 use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::group::{Process, Roster};
@@ -226,7 +226,7 @@ impl<'a> Discovery<'a> {
 
     async fn exchange(&self, address: &str, own_id: Option<NodeId>) -> Result<Master, ClientError> {
         let Config { group, .. } = self.config;
-        let mut request = Request::new(code::EXCHANGE_BROKER_HA_INFO)
+        let mut request = RawRequest::new(code::EXCHANGE_BROKER_HA_INFO)
             .with("brokerName", &self.config.broker_name)
             .with("slaveHaAddress", &group.peers[&group.node]);
         request = match &self.config.controllers {

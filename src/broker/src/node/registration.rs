@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_client::{ClientError, Connection, Connector, Request};
+use quorumlog_client::{ClientError, Connection, Connector, RawRequest};
 use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::Role;
 use quorumlog_runtime::tasks::Spawner;
@@ -214,8 +214,8 @@ async fn kind_of(node: &Node, connection: &Connection) -> Result<ServerKind, Cli
 }
 
 /// Returns a request with the fields that identify a broker to a name server.
-fn broker_request(code: i32, node: &Node, registration: &Registration) -> Request {
-    Request::new(code)
+fn broker_request(code: i32, node: &Node, registration: &Registration) -> RawRequest {
+    RawRequest::new(code)
         .with("brokerName", &registration.broker)
         .with("brokerAddr", &registration.address)
         .with("clusterName", &node.config.cluster)

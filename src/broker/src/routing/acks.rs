@@ -28,7 +28,7 @@ use std::time::Duration;
 use chrono::DateTime;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use quorumlog_api::{AckStatus, Refusal};
+use quorumlog_api::{AckStatus, Failure};
 use quorumlog_config::{AckPolicy, Copies};
 use quorumlog_raft::{EntryId, Group, InSync, NodeId, Role, is_remote};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -189,7 +189,7 @@ impl Acks {
     /// # Errors
     ///
     /// Returns the refusal, and for how long too few replicas have been in sync.
-    pub fn check(&self) -> Result<(), (Refusal, Duration)> {
+    pub fn check(&self) -> Result<(), (Failure, Duration)> {
         if !self.policy.is_enabled {
             return Ok(());
         }
@@ -204,7 +204,7 @@ impl Acks {
         assert!(count < required_min, "{count} of {required_min} suffice");
         let why =
             format!("{required_min} replicas must be in sync, but only {count} {verb} ({names})");
-        Err((Refusal::NoQuorum(why), since.elapsed()))
+        Err((Failure::NoQuorum(why), since.elapsed()))
     }
 
     /// Returns whether this node is the leader, and stores sends but returns `SLAVE_NOT_AVAILABLE`.

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use quorumlog_api::{ClientRequest, Refusal};
+use quorumlog_api::{ClientRequest, Failure};
 use quorumlog_raft::Position;
 
 /// The writes between two trims may use one part in this many of the disk reserve.
@@ -93,13 +93,13 @@ impl Backlog {
     }
 
     /// Adds the cause and its remedy to the refusal of a full disk.
-    pub(crate) fn explain(&self, refusal: Refusal) -> Refusal {
-        if !matches!(refusal, Refusal::DiskFull { .. } | Refusal::ReplicasFull) {
+    pub(crate) fn explain(&self, refusal: Failure) -> Failure {
+        if !matches!(refusal, Failure::DiskFull { .. } | Failure::ReplicasFull) {
             return refusal;
         }
         self.has_refused.store(true, Ordering::Relaxed);
         match self.advice.read().clone() {
-            Some(advice) => Refusal::Held {
+            Some(advice) => Failure::Held {
                 full: Box::new(refusal),
                 advice,
             },

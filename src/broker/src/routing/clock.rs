@@ -33,7 +33,7 @@ use tokio::sync::SetOnce;
 pub(crate) const SKEW_WARNING_MS: u64 = 5_000;
 
 /// Log time and group wall time on this node.
-pub(crate) struct Clock {
+pub(crate) struct GroupClock {
     system: Arc<dyn env::Clock>,
     store: Store,
     estimate: Mutex<Estimate>,
@@ -96,10 +96,10 @@ impl Estimate {
     }
 }
 
-impl Clock {
+impl GroupClock {
     /// Creates a clock that runs from the last applied entry, and is not known yet.
-    pub fn new(system: Arc<dyn env::Clock>, store: Store) -> Clock {
-        Clock {
+    pub fn new(system: Arc<dyn env::Clock>, store: Store) -> GroupClock {
+        GroupClock {
             system,
             store,
             estimate: Mutex::new(Estimate {
@@ -126,7 +126,7 @@ impl Clock {
         (LogTime { generation, ms }, applied)
     }
 
-    /// Like [`Clock::read`], but returns `None` until the estimate is known and the state has
+    /// Like [`GroupClock::read`], but returns `None` until the estimate is known and the state has
     /// reached its generation.
     fn read_current(&self) -> Option<(LogTime, ClockState)> {
         let (now, applied) = self.is_known().then(|| self.read())?;

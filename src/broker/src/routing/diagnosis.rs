@@ -1,11 +1,11 @@
 //! Distinguishes load from a lack of replicas, for a request that has timed out or met a limit.
 //!
 //! A timeout alone is no evidence of a missing replica, so the code that detects a timeout returns
-//! [`Refusal::Busy`]. [`diagnose`] turns it into [`Refusal::NoQuorum`] only if there is evidence.
+//! [`Failure::Busy`]. [`diagnose`] turns it into [`Failure::NoQuorum`] only if there is evidence.
 //! Responses, metrics, alerts and the console all derive their cause from the result.
 
-use quorumlog_api::Refusal;
-use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, WriteKind};
+use quorumlog_api::Failure;
+use quorumlog_raft::{Group, NodeId, Refusal, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 #[derive(Clone, Debug)]
 struct Evidence {
     /// The result of this node's gate for the smallest writes.
-    gate: Result<(), LogRefusal>,
+    gate: Result<(), Refusal>,
     /// Whether this node is connected to another node that leads, and receives its heartbeats.
     follows: bool,
     /// Whether the leader has changed since the request arrived.
@@ -62,14 +62,14 @@ impl Evidence {
     /// Describes why the group could not take a write, unless the only reason is load.
     fn shortage(&self) -> Option<String> {
         match &self.gate {
-            Err(LogRefusal::NotLeader { .. }) if !self.follows => {
+            Err(Refusal::NotLeader { .. }) if !self.follows => {
                 Some("this node has no contact with a leader".into())
             }
             // The Java 4.9 client retries code 1, but not the code of a busy broker.
-            Ok(()) | Err(LogRefusal::NotLeader { .. }) if self.has_new_leader => {
+            Ok(()) | Err(Refusal::NotLeader { .. }) if self.has_new_leader => {
                 Some("the leader has changed".into())
             }
-            Ok(()) | Err(LogRefusal::NotLeader { .. }) => {
+            Ok(()) | Err(Refusal::NotLeader { .. }) => {
                 sabotage::on(Sabotage::TimeoutLacksReplicas).then(|| "no majority".into())
             }
             Err(closed) => Some(closed.to_string()),
@@ -77,42 +77,42 @@ impl Evidence {
     }
 }
 
-/// Adds the cause to the `refusal` of a request that has `arrived` at this node. Does no I/O.
-pub(super) fn diagnose(group: &Group, refusal: Refusal, arrived: Instant) -> Refusal {
-    with_cause(refusal, &Evidence::collect(group, arrived))
+/// Adds the cause to the `failure` of a request that has `arrived` at this node. Does no I/O.
+pub(super) fn diagnose(group: &Group, failure: Failure, arrived: Instant) -> Failure {
+    with_cause(failure, &Evidence::collect(group, arrived))
 }
 
-/// Names the cause of a `refusal` for state that this node lacks. No replica is missing while a
+/// Names the cause of a `failure` for state that this node lacks. No replica is missing while a
 /// leader works.
-pub(super) fn of_missing_state(group: &Group, refusal: Refusal) -> Refusal {
-    match refusal {
-        Refusal::NoQuorum(why) | Refusal::Unavailable(why)
+pub(super) fn of_missing_state(group: &Group, failure: Failure) -> Failure {
+    match failure {
+        Failure::NoQuorum(why) | Failure::Unavailable(why)
             if group.connectivity().active_leader().is_some() =>
         {
-            Refusal::CatchingUp(why)
+            Failure::CatchingUp(why)
         }
-        refusal => refusal,
+        failure => failure,
     }
 }
 
 /// Adds the cause to a refusal for load, or to an unknown result. Other refusals already name their
 /// cause. An unknown result stays unknown.
-fn with_cause(refusal: Refusal, evidence: &Evidence) -> Refusal {
+fn with_cause(failure: Failure, evidence: &Evidence) -> Failure {
     let count = evidence.lost_majority();
-    match (refusal, evidence.shortage()) {
+    match (failure, evidence.shortage()) {
         // The count explains more than the symptom that this request has met.
-        (Refusal::Busy(what), Some(cause)) => {
-            Refusal::NoQuorum(count.unwrap_or(format!("{cause}, and {what}")))
+        (Failure::Busy(what), Some(cause)) => {
+            Failure::NoQuorum(count.unwrap_or(format!("{cause}, and {what}")))
         }
-        (Refusal::NoQuorum(why), _) => Refusal::NoQuorum(count.unwrap_or(why)),
-        (Refusal::Unknown(what), Some(cause)) => {
+        (Failure::NoQuorum(why), _) => Failure::NoQuorum(count.unwrap_or(why)),
+        (Failure::Unknown(what), Some(cause)) => {
             let cause = count.unwrap_or(cause);
-            Refusal::Unknown(format!("in-sync replicas not enough: {cause}; {what}"))
+            Failure::Unknown(format!("in-sync replicas not enough: {cause}; {what}"))
         }
-        (Refusal::Unknown(what), None) => Refusal::Unknown(format!(
+        (Failure::Unknown(what), None) => Failure::Unknown(format!(
             "{what}; a majority responds, but the leader, the disks or the links are too slow"
         )),
-        (refusal, _) => refusal,
+        (failure, _) => failure,
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
             (3, 2, false, "why"),
             (1, 0, false, "why"),
         ] {
-            let gate = Err(LogRefusal::NotLeader { leader: None });
+            let gate = Err(Refusal::NotLeader { leader: None });
             let evidence = Evidence {
                 gate,
                 follows,
@@ -137,15 +137,15 @@ mod tests {
                 voters,
                 responding,
             };
-            let refusal = with_cause(Refusal::NoQuorum("why".into()), &evidence);
-            assert_eq!(refusal, Refusal::NoQuorum(expected.into()));
+            let failure = with_cause(Failure::NoQuorum("why".into()), &evidence);
+            assert_eq!(failure, Failure::NoQuorum(expected.into()));
         }
     }
 
     #[test]
     fn a_timeout_needs_evidence_to_become_a_lack_of_replicas() {
-        let follower = Err(LogRefusal::NotLeader { leader: Some(2) });
-        let no_lease = Err(LogRefusal::NoLease {
+        let follower = Err(Refusal::NotLeader { leader: Some(2) });
+        let no_lease = Err(Refusal::NoLease {
             since_ms: 400,
             lease_ms: 300,
         });
@@ -157,19 +157,9 @@ mod tests {
             (follower.clone(), true, true, Some("has changed")),
             (follower, false, false, Some("no contact")),
             (no_lease, false, false, Some("no response from a majority")),
-            (Err(LogRefusal::NotReady), false, true, Some("not ready")),
-            (
-                Err(LogRefusal::ReplicasStalled),
-                false,
-                false,
-                Some("disks"),
-            ),
-            (
-                Err(LogRefusal::ReplicasBehind),
-                false,
-                false,
-                Some("behind"),
-            ),
+            (Err(Refusal::NotReady), false, true, Some("not ready")),
+            (Err(Refusal::ReplicasStalled), false, false, Some("disks")),
+            (Err(Refusal::ReplicasBehind), false, false, Some("behind")),
         ] {
             let evidence = Evidence {
                 gate,
@@ -178,17 +168,17 @@ mod tests {
                 voters: 3,
                 responding: 2,
             };
-            match (with_cause(Refusal::Busy("late".into()), &evidence), cause) {
-                (Refusal::Busy(why), None) => assert_eq!(why, "late"),
-                (Refusal::NoQuorum(why), Some(cause)) => assert!(why.contains(cause), "{why}"),
+            match (with_cause(Failure::Busy("late".into()), &evidence), cause) {
+                (Failure::Busy(why), None) => assert_eq!(why, "late"),
+                (Failure::NoQuorum(why), Some(cause)) => assert!(why.contains(cause), "{why}"),
                 (other, _) => panic!("{evidence:?}: {other:?}"),
             }
-            let unknown = with_cause(Refusal::Unknown("late".into()), &evidence);
+            let unknown = with_cause(Failure::Unknown("late".into()), &evidence);
             let expected = cause.unwrap_or("a majority responds");
             assert!(!unknown.is_definite() && unknown.to_string().contains(expected));
             let has_words = unknown.to_string().contains("in-sync replicas not enough");
             assert_eq!(has_words, cause.is_some(), "{unknown}");
-            let full = Refusal::ReplicasFull;
+            let full = Failure::ReplicasFull;
             assert_eq!(with_cause(full.clone(), &evidence), full);
         }
     }

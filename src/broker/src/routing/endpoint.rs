@@ -13,7 +13,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use hashbrown::HashMap;
 use quorumlog_api::{
-    Cause, ClientResponse, Listener, Login, Outcome, Principal, REPLY_WITHIN, Refusal, RequestKind,
+    Cause, ClientResponse, Failure, Listener, Login, Outcome, Principal, REPLY_WITHIN, RequestKind,
 };
 use quorumlog_protocol::frame::Reply;
 use quorumlog_raft::WriteKind;
@@ -47,7 +47,7 @@ pub(crate) enum Audience {
 
 impl Audience {
     /// Checks that the caller may send `request` now.
-    pub fn admit(self, request: &Request, authorizer: &Authorizer) -> Result<(), Refusal> {
+    pub fn admit(self, request: &Request, authorizer: &Authorizer) -> Result<(), Failure> {
         let caller = &request.caller;
         if let Audience::Client(rule) | Audience::Observer(rule) | Audience::Admin(rule) = self {
             authorizer.check(caller, |grant| rule(request, grant))?;
@@ -86,7 +86,7 @@ pub(crate) enum Placement {
     /// merged.
     EachNode(Merge),
     /// The request is served by a node to which a certain client is connected: the receiving node,
-    /// or else the first peer that does not return [`Refusal::NotHere`].
+    /// or else the first peer that does not return [`Failure::NotHere`].
     NodeOfClient,
     /// The receiving node serves the request if its verdict permits local reads, which it also does
     /// without a majority. Otherwise the leader serves it.
@@ -119,21 +119,22 @@ pub(crate) type Read<N> =
 /// Like [`Read`], for a handler that runs on the leader and proposes its own commands.
 pub(crate) type Lead<N> =
     &'static (dyn for<'a> Fn(&'a Proposing<N>, &'a Request) -> BoxFuture<'a, Outcome> + Sync);
-/// Validates a request and builds its write. It runs for every copy, so it must have no effect.
-pub(crate) type Prepare<N> = &'static (dyn Fn(&N, &Request) -> Result<Prepared, Refusal> + Sync);
+/// Validates a request and builds its write. It runs for every attempt, so it must have no effect.
+pub(crate) type Prepare<N> = &'static (dyn Fn(&N, &Request) -> Result<Prepared, Failure> + Sync);
 /// Like [`Prepare`], for a handler that must read messages first.
 pub(crate) type ReadAndPrepare<N> = &'static (
-             dyn for<'a> Fn(&'a N, &'a Request) -> BoxFuture<'a, Result<Prepared, Refusal>> + Sync
+             dyn for<'a> Fn(&'a N, &'a Request) -> BoxFuture<'a, Result<Prepared, Failure>> + Sync
          );
 /// Converts the result of an applied write into the request's outcome. It does not get the write,
-/// because another leader may have prepared the copy that took effect. It can run repeatedly too.
+/// because another leader may have prepared the attempt that took effect. It can run repeatedly
+/// too.
 pub(crate) type Finish<N> = &'static (dyn Fn(&N, &Request, WriteOutcome) -> Outcome + Sync);
 /// Decides what the client receives for a refusal. `None` ends the request without a response.
-pub(crate) type Refuse<N> = &'static (dyn Fn(&N, &Request, Refusal) -> Option<Outcome> + Sync);
+pub(crate) type Refuse<N> = &'static (dyn Fn(&N, &Request, Failure) -> Option<Outcome> + Sync);
 
 /// Adapts the future of an admin handler, which returns a remoting reply, to [`Read`].
 pub(crate) fn admin_read<'a>(
-    handler: impl Future<Output = Result<Reply, Refusal>> + Send + 'a,
+    handler: impl Future<Output = Result<Reply, Failure>> + Send + 'a,
 ) -> BoxFuture<'a, Outcome> {
     Box::pin(handler.map_ok(ClientResponse::from))
 }
@@ -145,8 +146,8 @@ pub(crate) fn done<N>(_: &N, _: &Request, _: WriteOutcome) -> Outcome {
 
 /// Returns the error for an outcome that belongs to another kind of write. Only a faulty peer can
 /// cause it, by using one number twice.
-pub(crate) fn unexpected(outcome: &WriteOutcome) -> Refusal {
-    Refusal::Unknown(format!("the write had the unexpected outcome {outcome:?}"))
+pub(crate) fn unexpected(outcome: &WriteOutcome) -> Failure {
+    Failure::Unknown(format!("the write had the unexpected outcome {outcome:?}"))
 }
 
 /// The result of validating a write request.
@@ -219,7 +220,7 @@ pub(crate) struct Endpoint<N: 'static> {
     /// See [`Request::outcome_bytes`].
     pub outcome_bytes: usize,
     /// The effects of a write outside the log, such as notifications. Unlike the handler, it runs
-    /// at most once: on the leader whose copy was applied first.
+    /// at most once: on the leader whose attempt was applied first.
     pub effect: &'static (dyn Fn(&N, &Request, &WriteOutcome) + Sync),
 }
 
@@ -387,7 +388,7 @@ impl<F: Send + Sync> Endpoint<F> {
 /// Builds the row of an admin request from its code, its handler, its [`Audience`] with a rule of
 /// [`needs`] and, for a read, its [`Placement`].
 ///
-/// A `read` or an `action` returns `Result<Reply, Refusal>`, and a `write` is a [`Prepare`].
+/// A `read` or an `action` returns `Result<Reply, Failure>`, and a `write` is a [`Prepare`].
 /// Append [`Endpoint::expensive`] to the row of a read that lists or scans state.
 macro_rules! admin {
     ($code:ident => read async $handler:path, $who:ident $(($rule:ident))?, $at:expr) => {
@@ -491,7 +492,7 @@ impl<N> Endpoints<N> {
         &self,
         request: &Request,
         authorizer: &Authorizer,
-    ) -> Result<&'static Endpoint<N>, Refusal> {
+    ) -> Result<&'static Endpoint<N>, Failure> {
         let endpoint = self.find(request.caller.listener, request.body.kind());
         let unsupported = || Cause::Unsupported.refusal("this port does not serve the request");
         let endpoint = endpoint.ok_or_else(unsupported)?;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorumlog_api::{Cause, ClientRequest, LogPoint, Outcome, Principal, REPLY_WITHIN, Refusal};
+use quorumlog_api::{Cause, ClientRequest, Failure, LogPoint, Outcome, Principal, REPLY_WITHIN};
 use quorumlog_limits::{Limits, LogRateLimit, Permit};
 use quorumlog_raft::{CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View, is_remote};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -24,7 +24,7 @@ use super::clock::PeerTime;
 use super::poll_calls::PollCalls;
 use super::request::{RESPONSE_MARGIN, Request};
 use super::stats::downtime::Ledger;
-use super::stream::{CopyResult, Stall};
+use super::stream::{AttemptResult, Stall};
 
 /// A waiting write counts as at least this many bytes.
 const WRITE_BYTES_MIN: usize = 4 * 1024;
@@ -77,7 +77,7 @@ impl Forwarding {
     }
 
     /// Counts a request that is forwarded or waits for a leader against its owner's share.
-    pub fn admit(&self, request: &Request) -> Result<Permit, Refusal> {
+    pub fn admit(&self, request: &Request) -> Result<Permit, Failure> {
         let (quota, amount) = if request.body.kind().is_write() {
             let bytes = request.memory_bytes().max(WRITE_BYTES_MIN);
             (&self.limits.write_queue, bytes as u64)
@@ -167,30 +167,30 @@ impl Forwarding {
         }
     }
 
-    /// Sends `call`, the encoded batch of `copies`, and returns the result of each copy. The call
-    /// ends at the earliest deadline. Calls reach the leader in the order in which they were first
-    /// polled.
+    /// Sends `call`, the encoded batch of `attempts`, and returns the result of each attempt. The
+    /// call ends at the earliest deadline. Calls reach the leader in the order in which they were
+    /// first polled.
     ///
     /// # Errors
     ///
-    /// Like [`Forwarding::ask`]. An error applies to all copies.
+    /// Like [`Forwarding::ask`]. An error applies to all attempts.
     pub async fn ask_batch(
         &self,
         leader: NodeId,
         call: Bytes,
-        copies: &[Arc<Request>],
-    ) -> Result<Vec<CopyResult>, CallError> {
-        let give_up = copies.iter().map(|copy| copy.deadline).min();
+        attempts: &[Arc<Request>],
+    ) -> Result<Vec<AttemptResult>, CallError> {
+        let give_up = attempts.iter().map(|attempt| attempt.deadline).min();
         let left = give_up
             .expect("a batch has a write")
             .duration_since(Instant::now());
         match self.call(leader, call, left).await? {
-            PeerAnswer::Batch(results, point) if results.len() == copies.len() => {
+            PeerAnswer::Batch(results, point) if results.len() == attempts.len() => {
                 let mut known = self.leader_point.lock();
                 *known = point.max(*known);
                 Ok(results)
             }
-            PeerAnswer::NotServed => Ok(vec![CopyResult::Returned(None); copies.len()]),
+            PeerAnswer::NotServed => Ok(vec![AttemptResult::Returned(None); attempts.len()]),
             _ => Err(CallError::NoAnswer(
                 "the response does not match the batch".into(),
             )),
@@ -248,7 +248,7 @@ impl Forwarding {
 
     /// Offers a request to one reachable peer at a time, so that it is executed at most once.
     /// Returns the outcome from the first peer that serves it.
-    pub async fn ask_sequentially(&self, request: &Request) -> Result<Option<Outcome>, Refusal> {
+    pub async fn ask_sequentially(&self, request: &Request) -> Result<Option<Outcome>, Failure> {
         let _permit = self.admit(request)?;
         for node in self.reachable_peers() {
             match self.ask(node, request, request.deadline).await {

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_limits::Limits;
 use quorumlog_raft::{Group, NodeId, View};
 use quorumlog_runtime::tasks::Spawner;
@@ -41,7 +41,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::acks::Acks;
-use self::clock::Clock;
+use self::clock::GroupClock;
 use self::consistency::barrier::Barrier;
 pub(crate) use self::consistency::verdict::Freshness;
 use self::diagnosis::diagnose;
@@ -82,7 +82,7 @@ pub struct Routing {
     pub(crate) limits: Arc<Limits>,
     /// The replicated state.
     pub store: Store,
-    pub(crate) clock: Arc<Clock>,
+    pub(crate) clock: Arc<GroupClock>,
     stream: Arc<Stream>,
     /// The longest time that a client's write waits for a leader or a lease (`writeHoldTimeout`).
     write_hold: Duration,
@@ -134,8 +134,8 @@ impl Routing {
 
     /// Names the cause for which a request that has `arrived` at this node has timed out. See
     /// [`diagnose`].
-    pub(crate) fn diagnose(&self, refusal: Refusal, arrived: Instant) -> Refusal {
-        diagnose(&self.group, refusal, arrived)
+    pub(crate) fn diagnose(&self, failure: Failure, arrived: Instant) -> Failure {
+        diagnose(&self.group, failure, arrived)
     }
 }
 

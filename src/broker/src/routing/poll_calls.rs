@@ -33,7 +33,7 @@ impl PollCalls {
     }
 
     /// Waits until a call is free.
-    pub async fn turn(&self, occasion: Occasion) -> Option<PollCallPermit<'_>> {
+    pub async fn acquire(&self, occasion: Occasion) -> Option<PollCallPermit<'_>> {
         let routine = match occasion {
             Occasion::Routine => Some(self.routine.acquire().await.ok()?),
             Occasion::Woken => None,
@@ -52,11 +52,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn routine_calls_leave_turns_for_deliveries() {
+    fn routine_calls_leave_permits_for_deliveries() {
         let calls = PollCalls::new(6);
         let take_all = |occasion| {
             Vec::from_iter(std::iter::from_fn(|| {
-                calls.turn(occasion).now_or_never()?
+                calls.acquire(occasion).now_or_never()?
             }))
         };
         let routine = take_all(Occasion::Routine);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quorumlog_api::{AckStatus, Cause, Refusal};
+use quorumlog_api::{AckStatus, Cause, Failure};
 use quorumlog_raft::group::MAX_PAYLOAD_BYTES;
 use quorumlog_raft::{Done, Group, ProposeError, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -58,14 +58,14 @@ const _: () = assert!(WRITE_BYTES_MAX < ENCODED_WRITE_BYTES_MAX);
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The part of the Raft group that the proposer uses. Tests provide their own implementation.
-pub(super) trait Log: Send + Sync + 'static {
+pub(super) trait ProposalSink: Send + Sync + 'static {
     /// Proposes one entry. Entries are appended in call order, and the inner future resolves to the
     /// result. If the outer future is dropped before it resolves, nothing was proposed.
     fn propose(
         &self,
         payload: Bytes,
         write_kind: WriteKind,
-    ) -> BoxFuture<'_, Result<Outcome, ProposeError>>;
+    ) -> BoxFuture<'_, Result<PendingEntry, ProposeError>>;
 
     /// Returns the part of a commit's time that is due to the distance of the voters.
     fn round_trip(&self) -> Duration;
@@ -73,8 +73,8 @@ pub(super) trait Log: Send + Sync + 'static {
 
 /// Returns log time in ms.
 pub(crate) type NowMs = Box<dyn Fn() -> i64 + Send + Sync>;
-type Outcome = BoxFuture<'static, Result<Done, ProposeError>>;
-type Callback = Box<dyn FnOnce(Result<Written, Refusal>) + Send>;
+type PendingEntry = BoxFuture<'static, Result<Done, ProposeError>>;
+type Callback = Box<dyn FnOnce(Result<Written, Failure>) + Send>;
 
 /// The outcome of an applied write, with its replication status.
 pub(crate) struct Written {
@@ -82,15 +82,15 @@ pub(crate) struct Written {
     pub acknowledged: AckStatus,
 }
 
-impl Log for Group {
+impl ProposalSink for Group {
     fn propose(
         &self,
         payload: Bytes,
         write_kind: WriteKind,
-    ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
+    ) -> BoxFuture<'_, Result<PendingEntry, ProposeError>> {
         Box::pin(async move {
             let proposal = Group::propose(self, payload, write_kind).await?;
-            Ok(Box::pin(proposal.result()) as Outcome)
+            Ok(Box::pin(proposal.result()) as PendingEntry)
         })
     }
 
@@ -140,7 +140,7 @@ impl<N> Deref for Proposing<N> {
 }
 
 struct Shared {
-    log: Box<dyn Log>,
+    log: Box<dyn ProposalSink>,
     now_ms: NowMs,
     acks: Option<Arc<Acks>>,
     queue: TimedMutex<Queue>,
@@ -199,7 +199,7 @@ impl Handling {
     fn queued(
         self,
         lifetime: Range<Instant>,
-        done: impl FnOnce(Result<Written, Refusal>) + Send + 'static,
+        done: impl FnOnce(Result<Written, Failure>) + Send + 'static,
     ) -> Queued {
         Queued {
             write_kind: self.write_kind,
@@ -233,6 +233,7 @@ impl Queue {
                 (self.fixed_batches..self.full.len()).find(|at| has_room(&self.full[*at]))
             }
         };
+        // A later pop must not overtake this write, on whose result the leader may rely.
         self.fixed_batches = sealed.unwrap_or(self.full.len());
         sealed
     }
@@ -278,6 +279,12 @@ impl Queue {
     fn begin_flight(&mut self) -> Option<Batch> {
         let batch = self.may_propose().then(|| self.next()).flatten()?;
         self.in_flight += 1;
+        let limit = FULL_IN_FLIGHT_MAX + DISTANT_ENTRIES_MAX;
+        assert!(
+            self.in_flight <= limit,
+            "{} entries in flight",
+            self.in_flight
+        );
         self.in_flight_bytes += batch.payload.len();
         Some(batch)
     }
@@ -287,6 +294,8 @@ impl Queue {
         assert!(self.in_flight > 0, "no entry is in flight");
         self.in_flight -= 1;
         self.in_flight_bytes -= bytes;
+        let left = self.in_flight_bytes;
+        assert!(self.in_flight > 0 || left == 0, "{left} bytes in no entry");
     }
 
     /// Takes the batch to propose next.
@@ -296,6 +305,7 @@ impl Queue {
         }
         let batch = self.full.pop_front()?;
         self.fixed_batches = self.fixed_batches.saturating_sub(1);
+        assert!(!batch.writes.is_empty(), "an entry answers some write");
         self.waiting_bytes -= batch.payload.len();
         let sealed = self.full.iter().map(|batch| batch.payload.len());
         debug_assert_eq!(
@@ -330,7 +340,7 @@ impl Batch {
 impl Proposer {
     /// Creates a proposer and adds its driver task to `tasks`.
     pub(super) fn new(
-        log: impl Log,
+        log: impl ProposalSink,
         now_ms: NowMs,
         acks: Option<Arc<Acks>>,
         stages: Arc<WriteStages>,
@@ -374,22 +384,23 @@ impl Proposer {
     /// was refused immediately. `lifetime` lasts from the write's arrival to its deadline.
     ///
     /// If a deadline passes before its batch is proposed, that write is refused as busy. The other
-    /// writes of the batch get [`Refusal::Unavailable`], and may be submitted again. If a deadline
+    /// writes of the batch get [`Failure::Unavailable`], and may be submitted again. If a deadline
     /// passes afterwards, the outcome of that write is unknown. `done` runs on the calling thread
     /// or on a runtime task, and must not block.
     pub(crate) fn submit(
         &self,
         write: Write,
-        copy: Option<Numbered>,
+        attempt: Option<Numbered>,
         lifetime: Range<Instant>,
-        done: impl FnOnce(Write, Result<Written, Refusal>) + Send + 'static,
+        done: impl FnOnce(Write, Result<Written, Failure>) + Send + 'static,
     ) -> bool {
         let handling = Handling {
             write_kind: write.kind,
             waits: write.waits,
             source: Source::Stream,
         };
-        let encode = |write: &Write, entry: &mut EntryBuilder| write.encode(copy.as_ref(), entry);
+        let encode =
+            |write: &Write, entry: &mut EntryBuilder| write.encode(attempt.as_ref(), entry);
         self.enqueue(handling, lifetime, write, encode, done)
     }
 
@@ -402,7 +413,7 @@ impl Proposer {
         deadline: Instant,
         kept: K,
         encode: impl FnOnce(&K, &mut EntryBuilder),
-        done: impl FnOnce(K, Result<WriteOutcome, Refusal>) + Send + 'static,
+        done: impl FnOnce(K, Result<WriteOutcome, Failure>) + Send + 'static,
     ) {
         let done = |kept, written: Result<Written, _>| {
             done(kept, written.map(|written| written.outcome));
@@ -421,12 +432,14 @@ impl Proposer {
         lifetime: Range<Instant>,
         kept: K,
         encode: impl FnOnce(&K, &mut EntryBuilder),
-        done: impl FnOnce(K, Result<Written, Refusal>) + Send + 'static,
+        done: impl FnOnce(K, Result<Written, Failure>) + Send + 'static,
     ) -> bool {
         let deadline = lifetime.end;
+        // Apply checks the time of the whole entry, so a late write in an older batch could take
+        // effect after its client was told otherwise.
         if deadline <= Instant::now() {
             let why = "the request timed out before the write was proposed";
-            done(kept, Err(Refusal::Busy(why.to_string())));
+            done(kept, Err(Failure::Busy(why.to_string())));
             return false;
         }
         let mut queue = self.shared.queue.lock();
@@ -436,7 +449,7 @@ impl Proposer {
                 "the write queue is full: more than {WAITING_BYTES_MAX} bytes are waiting to be \
                  replicated"
             );
-            done(kept, Err(Refusal::Busy(why)));
+            done(kept, Err(Failure::Busy(why)));
             return false;
         }
         if let Some(at) = queue.place(handling.source) {
@@ -463,7 +476,7 @@ impl Proposer {
             drop(queue);
             let bytes = bytes as u64;
             let limit = ENCODED_WRITE_BYTES_MAX as u64;
-            done(kept, Err(Refusal::TooLarge { bytes, limit }));
+            done(kept, Err(Failure::TooLarge { bytes, limit }));
             return false;
         }
         queue.waiting_bytes += bytes;
@@ -473,6 +486,7 @@ impl Proposer {
         if queue.builder.len() >= BATCH_BYTES || queue.builder.units() >= BATCH_WRITES {
             queue.seal();
         }
+        // Behind a stalled log, only the driver's timer ends this write by its deadline.
         let unwatched = queue.watched.is_none_or(|watched| deadline < watched);
         let wake = queue.may_propose() || unwatched;
         drop(queue);
@@ -499,16 +513,16 @@ impl Proposer {
     /// # Errors
     ///
     /// The future resolves to a refusal if the command was not proposed or apply rejected it, or to
-    /// [`Refusal::Unknown`] if it was proposed but not applied by `deadline`.
+    /// [`Failure::Unknown`] if it was proposed but not applied by `deadline`.
     pub fn command(
         &self,
         deadline: Instant,
         command: &Command,
-    ) -> impl Future<Output = Result<CommandOutcome, Refusal>> + Send + use<> {
+    ) -> impl Future<Output = Result<CommandOutcome, Failure>> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
         let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
         // The caller may have dropped the future.
-        let done = move |(), written: Result<Written, Refusal>| {
+        let done = move |(), written: Result<Written, Failure>| {
             drop(sender.send(written.map(|written| written.outcome)));
         };
         let handling = Handling {
@@ -526,11 +540,11 @@ impl Proposer {
                     Err(Cause::InvalidParameter.refusal(why.to_string()))
                 }
                 Ok(Ok(WriteOutcome::Command(outcome))) => Ok(outcome),
-                Ok(Ok(other)) => Err(Refusal::Unknown(format!(
+                Ok(Ok(other)) => Err(Failure::Unknown(format!(
                     "a command had an unexpected outcome: {other:?}"
                 ))),
                 Ok(Err(error)) => Err(error),
-                Err(_) => Err(Refusal::Unknown("this node is stopping".to_string())),
+                Err(_) => Err(Failure::Unknown("this node is stopping".to_string())),
             }
         }
     }
@@ -561,7 +575,7 @@ async fn drive(shared: Arc<Shared>) {
         #[cfg(test)]
         if std::mem::take(&mut shared.queue.lock().loses_leadership) {
             shared.queue.lock().end_flight(bytes);
-            fail(batch.writes, &Refusal::NotLeader { leader: None });
+            fail(batch.writes, &Failure::NotLeader { leader: None });
             continue;
         }
         let deadline = batch.first_deadline();
@@ -575,6 +589,7 @@ async fn drive(shared: Arc<Shared>) {
                 .div_duration_f64(ROUND_TRIP_PER_ENTRY);
             shared.queue.lock().distant_entries = DISTANT_ENTRIES_MAX.min(entries as usize);
         }
+        // A proposal that is dropped at the deadline is in no log, so its refusal is definite.
         let proposed = if deadline <= begun {
             None
         } else {
@@ -626,12 +641,12 @@ fn refuse_as_late(writes: Vec<Queued>) {
         |write: &Queued| write.deadline <= now || sabotage::on(Sabotage::NeighbourRefused);
     let (late, others) = writes.into_iter().partition(is_late);
     let why = "the write timed out while it was queued behind uncommitted entries";
-    fail(late, &Refusal::Busy(why.to_string()));
+    fail(late, &Failure::Busy(why.to_string()));
     let why = "an earlier write of the same batch timed out behind uncommitted entries";
-    fail(others, &Refusal::Unavailable(why.to_string()));
+    fail(others, &Failure::Unavailable(why.to_string()));
 }
 
-fn fail(writes: Vec<Queued>, error: &Refusal) {
+fn fail(writes: Vec<Queued>, error: &Failure) {
     for write in writes {
         (write.done)(Err(error.clone()));
     }
@@ -644,7 +659,7 @@ fn fail(writes: Vec<Queued>, error: &Refusal) {
 /// until its result is known.
 async fn complete_entry(
     shared: Arc<Shared>,
-    mut outcome: Outcome,
+    mut outcome: PendingEntry,
     writes: Vec<Queued>,
     bytes: usize,
     begun: Instant,
@@ -656,6 +671,7 @@ async fn complete_entry(
     let mut writes: Vec<Option<Queued>> = writes.into_iter().map(Some).collect();
     let result = loop {
         let deadline = writes.iter().flatten().map(|write| write.deadline).min();
+        // All writes have ended, but the entry must still count against the limit in flight.
         let Some(deadline) = deadline else {
             break outcome.await;
         };
@@ -668,11 +684,11 @@ async fn complete_entry(
             .iter_mut()
             .filter_map(|write| write.take_if(|write| write.deadline <= now));
         // Fault injection: refuses a write that may still be committed.
-        let refusal = match sabotage::on(Sabotage::LateRefused) {
-            true => Refusal::NoQuorum(why.to_string()),
-            false => Refusal::Unknown(why.to_string()),
+        let failure = match sabotage::on(Sabotage::LateRefused) {
+            true => Failure::NoQuorum(why.to_string()),
+            false => Failure::Unknown(why.to_string()),
         };
-        fail(late.collect(), &refusal);
+        fail(late.collect(), &failure);
     };
     let has_waiting = {
         let mut queue = shared.queue.lock();
@@ -704,6 +720,7 @@ async fn deliver_confirmed(acks: &Acks, done: &Done, writes: Vec<Option<Queued>>
             write => (None, write),
         })
         .unzip();
+    // Commits and acknowledgements in the same entry would otherwise wait for a slow slave.
     deliver(&done.result, others, AckStatus::Replicated);
     let begun = Instant::now();
     let mut waited = Duration::ZERO;
@@ -731,7 +748,7 @@ fn deliver(result: &Bytes, writes: Vec<Option<Queued>>, acknowledged: AckStatus)
                 "internal error: a log entry was applied, but its outcomes cannot be decoded; its \
                  writes are reported as unknown"
             );
-            let error = Refusal::Unknown(error.to_string());
+            let error = Failure::Unknown(error.to_string());
             return fail(writes.into_iter().flatten().collect(), &error);
         }
     };

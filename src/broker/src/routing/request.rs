@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::{Caller, ClientChannel, ClientRequest, Payload, REPLY_WITHIN, Refusal};
+use quorumlog_api::{Caller, ClientChannel, ClientRequest, Failure, Payload, REPLY_WITHIN};
 use quorumlog_limits::{Limits, ResponseMemory};
 use quorumlog_protocol::frame::Frame;
 use quorumlog_raft::NodeId;
@@ -45,13 +45,13 @@ pub(crate) struct Request {
     pub deadline: Instant,
     /// The longest permitted long poll. A forwarding peer may lower it.
     pub long_poll_max: Duration,
-    /// The idempotency key of a write. It is the same for every copy.
+    /// The idempotency key of a write. It is the same for every attempt.
     pub id: Option<WriteId>,
-    /// Whether a leader may already have proposed another copy of this write.
+    /// Whether a leader may already have proposed another attempt of this write.
     pub is_retry: bool,
     /// Whether `wire_bytes` already counts against this node's write queue.
     pub is_counted: bool,
-    /// The id of the latest copy of a read that was forwarded to the leader.
+    /// The id of the latest attempt of a read that was forwarded to the leader.
     pub forwarded_id: Option<ForwardedId>,
     /// For a long poll, a signal that is set when its filter is outdated.
     pub filter_change: Option<Arc<SetOnce<()>>>,
@@ -195,19 +195,19 @@ impl Request {
         }
     }
 
-    /// Waits until `memory` has `bytes`. Returns [`Refusal::Busy`] when the response is due.
-    pub async fn wait_for(&self, memory: &mut ResponseMemory, bytes: usize) -> Result<(), Refusal> {
+    /// Waits until `memory` has `bytes`. Returns [`Failure::Busy`] when the response is due.
+    pub async fn wait_for(&self, memory: &mut ResponseMemory, bytes: usize) -> Result<(), Failure> {
         // The future is boxed to keep the future of an ordinary read small.
         let waited = Box::pin(timeout_at(self.end_of_waits(), memory.wait(bytes))).await;
         let why = "unread responses fill the window of this connection, or their part of \
                    maxClientBufferBytes";
-        waited.map_err(|_| Refusal::Busy(why.into()))
+        waited.map_err(|_| Failure::Busy(why.into()))
     }
 
-    /// Like [`Request::wait_drained`], but returns [`Refusal::Busy`] when the response is due.
-    pub async fn wait_for_client(&self) -> Result<(), Refusal> {
+    /// Like [`Request::wait_drained`], but returns [`Failure::Busy`] when the response is due.
+    pub async fn wait_for_client(&self) -> Result<(), Failure> {
         let waited = Box::pin(timeout_at(self.end_of_waits(), self.wait_drained())).await;
-        waited.map_err(|_| Refusal::Busy("this connection has too many unread responses".into()))
+        waited.map_err(|_| Failure::Busy("this connection has too many unread responses".into()))
     }
 
     fn end_of_waits(&self) -> Instant {

@@ -19,7 +19,7 @@ mod writes;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorumlog_api::{Refusal, RequestKind, Responder};
+use quorumlog_api::{Failure, RequestKind, Responder};
 use quorumlog_limits::SEND_WAIT_MAX;
 use quorumlog_runtime::tasks::Tasks;
 
@@ -49,7 +49,7 @@ impl<N: Send + Sync> Router<N> {
             observers,
             passes: Mutex::default(),
             committing_offset: Mutex::default(),
-            rests_until: Mutex::new(tokio::time::Instant::now()),
+            delayed_until: Mutex::new(tokio::time::Instant::now()),
             pauses: Default::default(),
         });
         let pauses = router.pauses.clone();
@@ -70,7 +70,7 @@ impl<N: Send + Sync> Router<N> {
             Err(refusal) => return responder.respond(Err(refusal)),
         };
         if endpoint.kind == RequestKind::Send && request.age() >= SEND_WAIT_MAX {
-            return responder.respond(Err(Refusal::Busy(format!(
+            return responder.respond(Err(Failure::Busy(format!(
                 "the write queue is full: the send has waited {SEND_WAIT_MAX:?} for earlier sends; \
                  keep fewer sends in flight"
             ))));

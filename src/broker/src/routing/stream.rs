@@ -5,12 +5,13 @@
 //! 2. The node opens a *pass* at the leader, which may be the node itself. The leader confirms that
 //!    it can propose, and that the node's session is open.
 //! 3. The node gives each write a [`WriteId`], and sends the writes in the order of their numbers.
+//!    Each transmission of a write is an *attempt*.
 //! 4. After any doubt, the pass ends. The next pass starts again at the oldest open write.
 //!
 //! Apply makes the repetition safe: see `store::state::sessions`. This module decides only what the
-//! client is told. A write is *in doubt* while a copy is in flight, and for good once a copy is
-//! lost. A write in doubt is never refused. It ends with the outcome from apply, or as unknown
-//! after its deadline.
+//! client is told. A write is *in doubt* while an attempt is in flight, and for good once an
+//! attempt is lost. A write in doubt is never refused. It ends with the outcome from apply, or as
+//! unknown after its deadline.
 //!
 //! This module performs no I/O. `router::sender` drives it, and `router::writes` is the leader's
 //! side.
@@ -23,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use quorumlog_api::{ClientRequest, Outcome, Refusal, RequestKind, Responder};
+use quorumlog_api::{ClientRequest, Failure, Outcome, RequestKind, Responder};
 use quorumlog_limits::Permit;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_runtime::timing::TimedMutex;
@@ -54,26 +55,26 @@ pub(crate) struct PassId {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Stall {
     /// The refusal for the writes that have waited for too long.
-    pub refusal: Refusal,
+    pub refusal: Failure,
     /// Whether the condition is unlikely to end before a client times out.
     pub is_lasting: bool,
 }
 
-/// The result of one copy of a write.
+/// The result of one attempt of a write.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum CopyResult {
-    /// Apply has decided. The outcome covers all copies.
+pub(crate) enum AttemptResult {
+    /// Apply has decided. The outcome covers all attempts.
     Applied(Outcome),
-    /// The leader responded without a log entry. The outcome covers only this copy.
+    /// The leader responded without a log entry. The outcome covers only this attempt.
     NotProposed(Outcome),
-    /// The copy had no effect, and must be sent again. Without a reason, it only followed another
-    /// such copy.
+    /// The attempt had no effect, and must be sent again. Without a reason, it only followed
+    /// another such attempt.
     Returned(Option<Stall>),
-    /// The copy may take effect. Holds the reason why its outcome is unknown.
+    /// The attempt may take effect. Holds the reason why its outcome is unknown.
     Lost(String),
 }
 
-quorumlog_tagged::tagged!(CopyResult {
+quorumlog_tagged::tagged!(AttemptResult {
     0 => Applied(outcome),
     1 => NotProposed(outcome),
     2 => Returned(stall),
@@ -89,17 +90,17 @@ pub(super) struct OpenWrite {
     hold: Option<Duration>,
     /// The write's share of the write queue.
     _permit: Option<Permit>,
-    /// The number of copies without a result.
+    /// The number of attempts without a result.
     in_flight: u32,
-    /// The reason why a copy was lost, or else why the latest copy was returned.
-    failure: Option<Box<Refusal>>,
+    /// The reason why an attempt was lost, or else why the latest attempt was returned.
+    failure: Option<Box<Failure>>,
 }
 
 /// The writes that have ended, with their outcomes. Responders run after the lock is released.
 type Ended = Vec<(OpenWrite, Outcome)>;
 
 /// Names the cause of a refusal for load. The second argument is the arrival of the write.
-type Diagnose = Box<dyn Fn(Refusal, Instant) -> Refusal + Send + Sync>;
+type Diagnose = Box<dyn Fn(Failure, Instant) -> Failure + Send + Sync>;
 
 pub(super) struct Stream {
     state: TimedMutex<State>,
@@ -122,7 +123,8 @@ struct State {
     window: VecDeque<Slot>,
     window_max: usize,
     lanes: WriteLanes<OpenWrite>,
-    /// The time at which the stream last received an outcome from apply, or learned of a new leader.
+    /// The time at which the stream last received an outcome from apply, or learned of a new
+    /// leader.
     flowed: Option<Instant>,
     /// Whether an open write may need the clock to end.
     has_stuck_writes: bool,
@@ -157,7 +159,7 @@ impl Slot {
 }
 
 impl Stall {
-    pub fn new(refusal: Refusal) -> Stall {
+    pub fn new(refusal: Failure) -> Stall {
         Stall {
             refusal,
             is_lasting: false,
@@ -200,15 +202,15 @@ impl OpenWrite {
         self.in_flight > 0 || self.is_lost()
     }
 
-    /// Returns whether another copy could not get its result in time.
+    /// Returns whether another attempt could not get its result in time.
     fn is_expiring(&self, now: Instant) -> bool {
         now + RESPONSE_MARGIN >= self.request.deadline
     }
 
-    /// Returns the refusal with which the write ends at `now`, if it must not wait any longer.
+    /// Returns the failure with which the write ends at `now`, if it must not wait any longer.
     ///
-    /// Every copy in flight gets a result by the deadline. An unknown outcome waits for the
-    /// deadline, or a late copy could take effect behind the client's next write.
+    /// Every attempt in flight gets a result by the deadline. An unknown outcome waits for the
+    /// deadline, or a late attempt could take effect behind the client's next write.
     ///
     /// Until `flowed`, the write has waited only for earlier writes. If that time counted, the
     /// shortest stall would refuse the whole backlog of a busy node.
@@ -217,39 +219,43 @@ impl OpenWrite {
         now: Instant,
         stall: Option<&Stall>,
         flowed: Option<Instant>,
-    ) -> Option<Refusal> {
+    ) -> Option<Failure> {
         let held_since = flowed.into_iter().fold(self.request.arrived, Instant::max);
         let ends_hold = |stall: &&Stall| match self.hold {
             Some(hold) => stall.is_lasting || now >= held_since + hold,
             None => now >= self.deadline(),
         };
+        // A write in doubt may be in the log, so the stall's refusal could be false.
         if let Some(stall) = stall.filter(ends_hold).filter(|_| !self.is_in_doubt()) {
             return Some(stall.refusal.clone());
         }
         (self.in_flight == 0 && now >= self.request.deadline).then(|| {
-            let late = || Refusal::Busy("the write timed out before it was proposed".into());
+            let late = || Failure::Busy("the write timed out before it was proposed".into());
             self.failure.as_deref().cloned().unwrap_or_else(late)
         })
     }
 
-    /// Records the result of a copy, and returns the outcome if the write ends.
+    /// Records the result of an attempt, and returns the outcome if the write ends.
     fn record(
         &mut self,
-        result: CopyResult,
+        result: AttemptResult,
         now: Instant,
         flowed: Option<Instant>,
     ) -> Option<Outcome> {
-        assert!(self.in_flight > 0, "a result without a copy: {result:?}");
+        assert!(
+            self.in_flight > 0,
+            "a result without an attempt: {result:?}"
+        );
         self.in_flight -= 1;
         let mut stall = None;
         match result {
-            CopyResult::Applied(outcome) => return Some(outcome),
-            CopyResult::NotProposed(outcome) if !self.is_in_doubt() => return Some(outcome),
-            // Another copy may be in the log, so this refusal could be false.
-            CopyResult::NotProposed(_) => {}
-            // After a lost copy, a definite reason must not replace the unknown result.
-            CopyResult::Returned(reason) => stall = reason.filter(|_| !self.is_lost()),
-            CopyResult::Lost(why) => self.failure = Some(Box::new(Refusal::Unknown(why))),
+            AttemptResult::Applied(outcome) => return Some(outcome),
+            AttemptResult::NotProposed(outcome) if !self.is_in_doubt() => return Some(outcome),
+            // Another attempt may be in the log, so this refusal could be false.
+            AttemptResult::NotProposed(_) => {}
+            // After a lost attempt, a definite reason must not replace the unknown result.
+            AttemptResult::Returned(reason) => stall = reason.filter(|_| !self.is_lost()),
+            AttemptResult::Lost(why) => self.failure = Some(Box::new(Failure::Unknown(why))),
         }
         if let Some(stall) = &stall {
             self.failure = Some(Box::new(stall.refusal.clone()));
@@ -257,8 +263,10 @@ impl OpenWrite {
         self.expiry(now, stall.as_ref(), flowed).map(Err)
     }
 
-    /// Counts a new copy, and returns its request.
-    fn copy(&mut self) -> Arc<Request> {
+    /// Counts a new attempt, and returns its request.
+    fn attempt(&mut self) -> Arc<Request> {
+        assert!(self.request.id.is_some(), "only a numbered write is sent");
+        // Without this mark, the leader could refuse a write that an earlier attempt has stored.
         let is_retry = self.is_in_doubt();
         if self.request.is_retry != is_retry {
             Arc::make_mut(&mut self.request).is_retry = is_retry;
@@ -315,6 +323,7 @@ impl State {
             if !has_room && left > self.path.transit_time(now) {
                 return LaneDecision::Waits(write);
             }
+            // If this write were sent, it would expire on the way, and its result would be unknown.
             if !has_room || self.path.is_too_slow_for(&demand, left, now) {
                 self.path.record_refusal(now);
                 ended.push((write, Err(lack_of_room(fits_window))));
@@ -369,7 +378,7 @@ impl Stream {
     /// Creates an empty stream. `session` must be random. `diagnose` runs without the lock.
     pub fn new(
         session: u64,
-        diagnose: impl Fn(Refusal, Instant) -> Refusal + Send + Sync + 'static,
+        diagnose: impl Fn(Failure, Instant) -> Failure + Send + Sync + 'static,
     ) -> Stream {
         let state = State {
             pass: PassId { session, number: 0 },
@@ -459,9 +468,9 @@ impl Stream {
             .for_each(|slot| slot.bytes_ahead = 0);
     }
 
-    /// Appends the next copies of the pass to `copies`. Each must get one call of
+    /// Appends the next attempts of the pass to `attempts`. Each must get one call of
     /// [`Stream::record`]. Returns false if the pass has ended.
-    pub fn take(&self, now: Instant, log_now: Deadline, copies: &mut Vec<Arc<Request>>) -> bool {
+    pub fn take(&self, now: Instant, log_now: Deadline, attempts: &mut Vec<Arc<Request>>) -> bool {
         let mut guard = self.state.lock();
         let mut ended = Ended::new();
         let state = &mut *guard;
@@ -473,15 +482,17 @@ impl Stream {
         let end = state.window.len().min(start + ROUND_WRITES);
         let slots = state.window.range_mut(start..end);
         for write in slots.filter_map(|slot| slot.write.as_mut()) {
+            // A new attempt could get no result in time, and would put the write in doubt.
             if write.is_expiring(now) {
                 state.has_stuck_writes = true;
             } else {
-                copies.push(write.copy());
+                attempts.push(write.attempt());
             }
         }
         // Fault injection: sends the open writes again in reverse order.
-        if sabotage::on(Sabotage::OrderUnchecked) && copies.iter().any(|copy| copy.is_retry) {
-            copies.reverse();
+        if sabotage::on(Sabotage::OrderUnchecked) && attempts.iter().any(|attempt| attempt.is_retry)
+        {
+            attempts.reverse();
         }
         state.cursor = Some(state.lowest + end as u64);
         if has_more || end < state.window.len() {
@@ -492,8 +503,8 @@ impl Stream {
         true
     }
 
-    /// Records the result of the copy of write `number` that was sent in `pass`.
-    pub fn record(&self, pass: PassId, number: u64, result: CopyResult) {
+    /// Records the result of the attempt of write `number` that was sent in `pass`.
+    pub fn record(&self, pass: PassId, number: u64, result: AttemptResult) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         // Numbers belong to a session, so a late result could otherwise end an unrelated write.
@@ -501,20 +512,22 @@ impl Stream {
             .checked_sub(state.lowest)
             .filter(|_| pass.session == state.pass.session);
         let slot = at.and_then(|at| state.window.get_mut(at as usize));
-        // Another copy may have ended the write.
+        // Another attempt may have ended the write.
         let Some(slot) = slot else { return };
         let Some(write) = &mut slot.write else { return };
         let now = Instant::now();
-        if matches!(result, CopyResult::Applied(_)) && !sabotage::on(Sabotage::HoldFromArrival) {
+        if matches!(result, AttemptResult::Applied(_)) && !sabotage::on(Sabotage::HoldFromArrival) {
             state.flowed = Some(now);
         }
         state.path.last_send.take_if(|_| write.is_send());
-        let needs_copy = matches!(result, CopyResult::Returned(_) | CopyResult::Lost(_));
-        // The copy must be sent again before its successors, which takes a new pass. A result from
-        // an earlier pass would end the pass that is already repeating the copy.
-        let ends_pass = needs_copy && pass == state.pass && !write.is_expiring(now);
+        let needs_attempt = matches!(result, AttemptResult::Returned(_) | AttemptResult::Lost(_));
+        // The attempt must be sent again before its successors, which takes a new pass. A result
+        // from an earlier pass would end the pass that is already repeating the attempt.
+        let ends_pass = needs_attempt && pass == state.pass && !write.is_expiring(now);
         match &result {
-            CopyResult::Applied(Ok(_)) => state.path.measure(slot.bytes_ahead, slot.numbered, now),
+            AttemptResult::Applied(Ok(_)) => {
+                state.path.measure(slot.bytes_ahead, slot.numbered, now)
+            }
             _ if write.is_expiring(now) => state.path.record_expiry(slot.numbered, now),
             _ => {}
         }
@@ -538,19 +551,19 @@ impl Stream {
         let mut ended = Ended::new();
         let state = &mut *guard;
         state.lanes.retain(|write| {
-            let Some(refusal) = write.expiry(now, stall, state.flowed) else {
+            let Some(failure) = write.expiry(now, stall, state.flowed) else {
                 return Some(write);
             };
-            ended.push((write, Err(refusal)));
+            ended.push((write, Err(failure)));
             None
         });
         state.has_stuck_writes = false;
         for slot in &mut state.window {
             let Some(write) = &slot.write else { continue };
             match write.expiry(now, stall, state.flowed) {
-                Some(refusal) => ended.extend(
+                Some(failure) => ended.extend(
                     slot.end(&mut state.lanes)
-                        .map(|write| (write, Err(refusal))),
+                        .map(|write| (write, Err(failure))),
                 ),
                 None => state.has_stuck_writes |= write.in_flight == 0,
             }
@@ -571,6 +584,8 @@ impl Stream {
             .filter_map(|slot| slot.end(&mut state.lanes));
         let (in_doubt, others): (Vec<_>, Vec<_>) = open.partition(OpenWrite::is_in_doubt);
         state.advance();
+        assert!(state.window.is_empty(), "no number outlives its session");
+        // These writes are older than all waiting ones, and must keep their order.
         for write in others.into_iter().rev() {
             state.enqueue(write, VecDeque::push_front);
         }
@@ -580,7 +595,7 @@ impl Stream {
     /// Responds to writes that have ended without a result from the leader.
     fn give_up(&self, ended: Ended) {
         for (write, outcome) in ended {
-            let is_refused = outcome.as_ref().is_err_and(Refusal::is_definite);
+            let is_refused = outcome.as_ref().is_err_and(Failure::is_definite);
             assert!(
                 !(is_refused && write.is_in_doubt()),
                 "in doubt: {outcome:?}"
@@ -591,11 +606,11 @@ impl Stream {
 
     fn respond(&self, write: OpenWrite, outcome: Outcome) {
         let outcome = match outcome {
-            Err(vague @ (Refusal::Busy(_) | Refusal::NoQuorum(_))) => {
+            Err(vague @ (Failure::Busy(_) | Failure::NoQuorum(_))) => {
                 Err((self.diagnose)(vague, write.request.arrived))
             }
             // The refusal of another write can become the response to a peer.
-            Err(full @ (Refusal::DiskFull { .. } | Refusal::ReplicasFull))
+            Err(full @ (Failure::DiskFull { .. } | Failure::ReplicasFull))
                 if matches!(write.request.body, ClientRequest::Send(_)) =>
             {
                 Err((self.diagnose)(full, write.request.arrived))
@@ -607,12 +622,12 @@ impl Stream {
 }
 
 /// Returns the refusal of a write that has not been sent.
-fn lack_of_room(fits_window: bool) -> Refusal {
+fn lack_of_room(fits_window: bool) -> Failure {
     let why = match fits_window {
         true => "the write cannot reach the log in time",
         false => "an earlier write has no outcome yet",
     };
-    Refusal::Busy(format!("the write queue is full: {why}"))
+    Failure::Busy(format!("the write queue is full: {why}"))
 }
 
 #[cfg(test)]

@@ -108,8 +108,8 @@ impl From<Command> for Write {
 
 impl Write {
     /// Appends the write to an entry, as one operation.
-    pub fn encode(&self, copy: Option<&Numbered>, entry: &mut EntryBuilder) {
-        self.change.encode(entry.prefix(copy, &self.first));
+    pub fn encode(&self, attempt: Option<&Numbered>, entry: &mut EntryBuilder) {
+        self.change.encode(entry.prefix(attempt, &self.first));
     }
 }
 

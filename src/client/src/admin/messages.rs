@@ -10,13 +10,13 @@ use quorumlog_protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
 use serde::de::DeserializeOwned;
 
 use super::decoding::{last_known, table, unless};
-use crate::{Call, ClientError, LastKnown, Request};
+use crate::{Call, ClientError, LastKnown, RawRequest};
 
 const GET_TIMER_CHECK_POINT: i32 = 60;
 
 /// Requests the number of waiting dead letters by consumer group.
 pub fn dead_letter_counts() -> Call<LastKnown<BTreeMap<String, i64>>> {
-    Call::new(Request::new(code::LIST_DEAD_LETTERS), |reply| {
+    Call::new(RawRequest::new(code::LIST_DEAD_LETTERS), |reply| {
         last_known(reply, table)
     })
 }
@@ -24,7 +24,7 @@ pub fn dead_letter_counts() -> Call<LastKnown<BTreeMap<String, i64>>> {
 /// Requests the waiting dead letters of a group from the offset `first`. With `out_of_order`, the
 /// order of a letter's message group is no obstacle to its resend.
 pub fn dead_letters(group: &str, first: i64, out_of_order: bool) -> Call<LastKnown<Page>> {
-    let request = Request::new(code::LIST_DEAD_LETTERS)
+    let request = RawRequest::new(code::LIST_DEAD_LETTERS)
         .with("group", group)
         .with("firstOffset", first)
         .with("outOfOrder", out_of_order);
@@ -33,7 +33,7 @@ pub fn dead_letters(group: &str, first: i64, out_of_order: bool) -> Call<LastKno
 
 fn settle(code: i32, group: &str, offsets: &[i64], out_of_order: bool) -> Call<Settled> {
     let list: Vec<_> = offsets.iter().map(i64::to_string).collect();
-    let request = Request::new(code)
+    let request = RawRequest::new(code)
         .with("group", group)
         .with("offsets", list.join(","))
         .with("outOfOrder", out_of_order);
@@ -52,11 +52,11 @@ pub fn purge_dead_letters(group: &str, offsets: &[i64]) -> Call<Settled> {
 
 /// Requests the producer groups with open transactions, as `T`.
 pub fn transaction_groups<T: DeserializeOwned>() -> Call<T> {
-    Call::json(Request::new(code::LIST_TRANSACTIONS))
+    Call::json(RawRequest::new(code::LIST_TRANSACTIONS))
 }
 
-fn of_transactions(code: i32, group: &str, ids: Range<i64>) -> Request {
-    let request = Request::new(code).with("producerGroup", group);
+fn of_transactions(code: i32, group: &str, ids: Range<i64>) -> RawRequest {
+    let request = RawRequest::new(code).with("producerGroup", group);
     request.with("firstId", ids.start).with("endId", ids.end)
 }
 
@@ -76,7 +76,7 @@ pub fn resolve_transactions<T: DeserializeOwned>(
 
 /// Requests the record of the latest abandoned transaction whose message has `key`.
 pub fn abandoned_transaction(key: &str) -> Call<Option<Bytes>> {
-    let request = Request::new(code::QUERY_MESSAGE)
+    let request = RawRequest::new(code::QUERY_MESSAGE)
         .with("topic", TRANSACTION_GIVEN_UP_TOPIC)
         .with("key", key)
         .with("maxNum", 1)
@@ -91,7 +91,7 @@ pub fn abandoned_transaction(key: &str) -> Call<Option<Bytes>> {
 
 /// Checks the abandoned transaction with an offset message id again.
 pub fn resume_transaction(id: &str) -> Call<()> {
-    let request = Request::new(code::RESUME_CHECK_HALF_MESSAGE);
+    let request = RawRequest::new(code::RESUME_CHECK_HALF_MESSAGE);
     Call::plain(
         request
             .with("topic", TRANSACTION_GIVEN_UP_TOPIC)
@@ -99,9 +99,10 @@ pub fn resume_transaction(id: &str) -> Call<()> {
     )
 }
 
-/// Requests the Unix time in ms of the next slot that the timer wheel reads. Only RocketMQ serves it.
+/// Requests the Unix time in ms of the next slot that the timer wheel reads. Only RocketMQ serves
+/// it.
 pub fn timer_position() -> Call<i64> {
-    Call::new(Request::new(GET_TIMER_CHECK_POINT), |reply| {
+    Call::new(RawRequest::new(GET_TIMER_CHECK_POINT), |reply| {
         let checkpoint = reply.success()?.body;
         let read_ms = checkpoint.first_chunk().copied().map(i64::from_be_bytes);
         read_ms.ok_or_else(|| ClientError::malformed("no timer checkpoint"))

@@ -8,23 +8,23 @@ use quorumlog_protocol::codes::{request as code, response};
 use super::decoding::{field, unless};
 use super::nodes::conf;
 use crate::rocketmq::BrokerConf;
-use crate::{BrokerGroup, Call, Request};
+use crate::{BrokerGroup, Call, RawRequest};
 
 const UPDATE_NAMESRV_CONFIG: i32 = 318;
 
 /// Requests the configuration of a name server.
 pub fn name_server_conf() -> Call<BrokerConf> {
-    Call::new(Request::new(code::GET_NAMESRV_CONFIG), conf)
+    Call::new(RawRequest::new(code::GET_NAMESRV_CONFIG), conf)
 }
 
 /// Changes settings, given as Java properties. Only RocketMQ serves it.
 pub fn change_name_server(changes: String) -> Call<()> {
-    Call::plain(Request::new(UPDATE_NAMESRV_CONFIG).with_body(changes))
+    Call::plain(RawRequest::new(UPDATE_NAMESRV_CONFIG).with_body(changes))
 }
 
 /// Requests the keys and values of a namespace, if it exists.
 pub fn namespace(name: &str) -> Call<Option<BTreeMap<String, String>>> {
-    let request = Request::new(code::GET_KVLIST_BY_NAMESPACE).with("namespace", name);
+    let request = RawRequest::new(code::GET_KVLIST_BY_NAMESPACE).with("namespace", name);
     Call::new(request, |reply| {
         unless(response::QUERY_NOT_FOUND, reply, |reply| {
             field(reply, "table")
@@ -34,7 +34,7 @@ pub fn namespace(name: &str) -> Call<Option<BTreeMap<String, String>>> {
 
 /// Stores a value in a namespace.
 pub fn put_value(namespace: &str, key: &str, value: &str) -> Call<()> {
-    let request = Request::new(code::PUT_KV_CONFIG).with("namespace", namespace);
+    let request = RawRequest::new(code::PUT_KV_CONFIG).with("namespace", namespace);
     Call::plain(request.with("key", key).with("value", value))
 }
 
@@ -44,12 +44,12 @@ pub fn permit_writes(broker: &str, is_permitted: bool) -> Call<()> {
         true => code::ADD_WRITE_PERM_OF_BROKER,
         false => code::WIPE_WRITE_PERM_OF_BROKER,
     };
-    Call::plain(Request::new(code).with("brokerName", broker))
+    Call::plain(RawRequest::new(code).with("brokerName", broker))
 }
 
 /// Registers a slave without topics for `group`.
 pub fn register_slave(group: &BrokerGroup, broker_id: i64, address: &str) -> Call<()> {
-    let request = Request::new(code::REGISTER_BROKER)
+    let request = RawRequest::new(code::REGISTER_BROKER)
         .with("clusterName", &group.cluster)
         .with("brokerName", &group.name)
         .with("brokerId", broker_id)
@@ -63,7 +63,7 @@ pub fn register_slave(group: &BrokerGroup, broker_id: i64, address: &str) -> Cal
 
 /// Removes a lost group from quorumlog's name server.
 pub fn forget_group(group: &BrokerGroup) -> Call<()> {
-    let request = Request::new(code::UNREGISTER_BROKER)
+    let request = RawRequest::new(code::UNREGISTER_BROKER)
         .with("clusterName", &group.cluster)
         .with("brokerName", &group.name);
     Call::plain(request.with("brokerAddr", ""))

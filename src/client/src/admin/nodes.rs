@@ -6,7 +6,7 @@ use quorumlog_protocol::codes::request as code;
 use quorumlog_raft::NodeId;
 
 use crate::rocketmq::BrokerConf;
-use crate::{Call, ClientError, Request, Response};
+use crate::{Call, ClientError, RawRequest, RawResponse};
 
 /// The settings of one node, as texts of Java properties.
 #[derive(Clone, Debug)]
@@ -18,19 +18,19 @@ pub struct SettingTexts {
 }
 
 /// Parses the configuration of a broker or a name server. RocketMQ does not escape its values.
-pub(super) fn conf(response: Response) -> Result<BrokerConf, ClientError> {
+pub(super) fn conf(response: RawResponse) -> Result<BrokerConf, ClientError> {
     let text = String::from_utf8_lossy(&response.success()?.body).replace('\\', "\\\\");
     Ok(BrokerConf(raw_properties(&text).unwrap_or_default()))
 }
 
 /// Requests the configuration of a broker. Every node responds, also without a leader.
 pub fn broker_conf() -> Call<BrokerConf> {
-    Call::new(Request::new(code::GET_BROKER_CONFIG), conf)
+    Call::new(RawRequest::new(code::GET_BROKER_CONFIG), conf)
 }
 
 /// Requests the settings of a quorumlog node, and their changes at run time.
 pub fn settings() -> Call<SettingTexts> {
-    let request = Request::new(code::GET_BROKER_CONFIG).with(OVERRIDDEN, true);
+    let request = RawRequest::new(code::GET_BROKER_CONFIG).with(OVERRIDDEN, true);
     Call::new(request, |reply| {
         let reply = reply.success()?;
         Ok(SettingTexts {
@@ -42,23 +42,23 @@ pub fn settings() -> Call<SettingTexts> {
 
 /// Changes settings of a quorumlog group, or of one RocketMQ broker. `changes` are Java properties.
 pub fn change_settings(changes: String) -> Call<()> {
-    Call::plain(Request::new(code::UPDATE_BROKER_CONFIG).with_body(changes))
+    Call::plain(RawRequest::new(code::UPDATE_BROKER_CONFIG).with_body(changes))
 }
 
 /// Starts the deletion of expired messages.
 pub fn delete_expired() -> Call<()> {
-    Call::plain(Request::new(code::DELETE_EXPIRED_COMMITLOG))
+    Call::plain(RawRequest::new(code::DELETE_EXPIRED_COMMITLOG))
 }
 
 /// Removes a stopped slave or learner.
 pub fn remove_replica(broker_id: u64) -> Call<()> {
-    let request = Request::new(code::CONTROLLER_CLEAN_BROKER_DATA);
+    let request = RawRequest::new(code::CONTROLLER_CLEAN_BROKER_DATA);
     Call::plain(request.with("brokerControllerIdsToClean", broker_id))
 }
 
 /// Moves the leadership. The result is the new leader, if the response names it.
 pub fn transfer_leadership(to: NodeId) -> Call<Option<NodeId>> {
-    let request = Request::new(code::CONTROLLER_ELECT_MASTER).with("brokerId", to);
+    let request = RawRequest::new(code::CONTROLLER_ELECT_MASTER).with("brokerId", to);
     Call::new(request, |reply| {
         let winner = reply.success()?.number("masterBrokerId");
         Ok(winner.ok().map(|id| id as NodeId))
@@ -68,7 +68,7 @@ pub fn transfer_leadership(to: NodeId) -> Call<Option<NodeId>> {
 /// Begins or ends the maintenance of a node, such as `n1`.
 pub fn set_maintenance(node: &str, begins: bool) -> Call<()> {
     Call::plain(
-        Request::new(code::SET_MAINTENANCE)
+        RawRequest::new(code::SET_MAINTENANCE)
             .with("node", node)
             .with("begins", begins),
     )
@@ -76,7 +76,7 @@ pub fn set_maintenance(node: &str, begins: bool) -> Call<()> {
 
 /// Adds or removes a voter. The result lists the voters, as in `voters: n0 n1 n2`.
 pub fn set_voter(node: &str, votes: bool) -> Call<String> {
-    let request = Request::new(code::SET_VOTER)
+    let request = RawRequest::new(code::SET_VOTER)
         .with("node", node)
         .with("votes", votes);
     Call::new(request, |reply| Ok(reply.success()?.remark))
@@ -84,5 +84,5 @@ pub fn set_voter(node: &str, votes: bool) -> Call<String> {
 
 /// Raises the format level of a group.
 pub fn finalize_upgrade(level: u16) -> Call<()> {
-    Call::plain(Request::new(code::FINALIZE_UPGRADE).with("level", level))
+    Call::plain(RawRequest::new(code::FINALIZE_UPGRADE).with("level", level))
 }

@@ -6,13 +6,13 @@ use quorumlog_protocol::codes::{request as code, response};
 
 use super::decoding::{offset, rows, table, unless};
 use crate::rocketmq::tables::{DelayOffsetTable, OffsetTable};
-use crate::{Call, LastKnown, Request};
+use crate::{Call, LastKnown, RawRequest};
 
 const GET_ALL_CONSUMER_OFFSET: i32 = 43;
 const GET_ALL_DELAY_OFFSET: i32 = 45;
 
-fn statistics(group: &str, topic: Option<&str>) -> Request {
-    let request = Request::new(code::GET_CONSUME_STATS).with("consumerGroup", group);
+fn statistics(group: &str, topic: Option<&str>) -> RawRequest {
+    let request = RawRequest::new(code::GET_CONSUME_STATS).with("consumerGroup", group);
     request.with("topic", topic.unwrap_or_default())
 }
 
@@ -31,12 +31,13 @@ pub fn losses(group: &str, topic: Option<&str>) -> Call<Option<Vec<DeletedUnread
     Call::new(request, |reply| Ok(reply.success()?.json().ok()))
 }
 
-fn of_queue(code: i32, group: &str, topic: &str, queue: i32) -> Request {
-    let request = Request::new(code).with("consumerGroup", group);
+fn of_queue(code: i32, group: &str, topic: &str, queue: i32) -> RawRequest {
+    let request = RawRequest::new(code).with("consumerGroup", group);
     request.with("topic", topic).with("queueId", queue)
 }
 
-/// Requests the offset at which a pull consumer continues. It is 0 in a young queue without a commit.
+/// Requests the offset at which a pull consumer continues. It is 0 in a young queue without a
+/// commit.
 pub fn consumer_offset(group: &str, topic: &str, queue: i32) -> Call<Option<i64>> {
     let request = of_queue(code::QUERY_CONSUMER_OFFSET, group, topic, queue);
     Call::new(request, |reply| {
@@ -59,8 +60,8 @@ pub fn commit_offset(group: &str, topic: &str, queue: i32, offset: i64) -> Call<
     Call::plain(request.with("commitOffset", offset))
 }
 
-fn reset(group: &str, topic: &str, ms: i64) -> Request {
-    Request::new(code::INVOKE_BROKER_TO_RESET_OFFSET)
+fn reset(group: &str, topic: &str, ms: i64) -> RawRequest {
+    RawRequest::new(code::INVOKE_BROKER_TO_RESET_OFFSET)
         .with("group", group)
         .with("topic", topic)
         .with("timestamp", ms)
@@ -83,10 +84,10 @@ pub fn reset_to_offset(group: &str, topic: &str, queue: usize, offset: i64) -> C
 
 /// Requests the offsets of all groups. Only RocketMQ serves it.
 pub fn all_offsets() -> Call<OffsetTable> {
-    Call::new(Request::new(GET_ALL_CONSUMER_OFFSET), table)
+    Call::new(RawRequest::new(GET_ALL_CONSUMER_OFFSET), table)
 }
 
 /// Requests the progress of the delay levels. Only RocketMQ serves it.
 pub fn delay_offsets() -> Call<DelayOffsetTable> {
-    Call::new(Request::new(GET_ALL_DELAY_OFFSET), table)
+    Call::new(RawRequest::new(GET_ALL_DELAY_OFFSET), table)
 }

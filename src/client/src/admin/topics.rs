@@ -9,11 +9,11 @@ use quorumlog_protocol::names::AUTO_CREATE_TOPIC;
 
 use super::decoding::{field, offset, rows, table, unless};
 use crate::rocketmq::tables::TopicTable;
-use crate::{Call, LastKnown, Request};
+use crate::{Call, LastKnown, RawRequest};
 
 /// Requests the current settings of a topic, if it exists.
 pub fn topic(name: &str) -> Call<Option<TopicSettings>> {
-    let request = Request::new(code::GET_TOPIC_CONFIG).with("topic", name);
+    let request = RawRequest::new(code::GET_TOPIC_CONFIG).with("topic", name);
     Call::new(request, |reply| {
         unless(response::TOPIC_NOT_EXIST, reply, table)
     })
@@ -21,19 +21,19 @@ pub fn topic(name: &str) -> Call<Option<TopicSettings>> {
 
 /// Requests all topics. A follower's table may be stale.
 pub fn topics() -> Call<TopicTable> {
-    Call::new(Request::new(code::GET_ALL_TOPIC_CONFIG), table)
+    Call::new(RawRequest::new(code::GET_ALL_TOPIC_CONFIG), table)
 }
 
 /// Requests the names of the topics that the broker has created for itself.
 pub fn system_topics() -> Call<BTreeSet<String>> {
-    let request = Request::new(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER);
+    let request = RawRequest::new(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER);
     Call::new(request, |reply| field(reply, "topicList"))
 }
 
-/// Creates a topic, or replaces its settings. `attributes` lists changes, such as `+key=value,-key`.
-/// The broker keeps the other attributes.
+/// Creates a topic, or replaces its settings. `attributes` lists changes, such as
+/// `+key=value,-key`. The broker keeps the other attributes.
 pub fn put_topic(topic: &TopicSettings, attributes: &str) -> Call<()> {
-    let request = Request::new(code::UPDATE_AND_CREATE_TOPIC)
+    let request = RawRequest::new(code::UPDATE_AND_CREATE_TOPIC)
         .with("topic", &topic.topic_name)
         .with("defaultTopic", AUTO_CREATE_TOPIC)
         .with("readQueueNums", topic.read_queue_nums)
@@ -48,25 +48,25 @@ pub fn put_topic(topic: &TopicSettings, attributes: &str) -> Call<()> {
 
 /// Deletes a topic with its messages.
 pub fn delete_topic(name: &str) -> Call<()> {
-    Call::plain(Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", name))
+    Call::plain(RawRequest::new(code::DELETE_TOPIC_IN_BROKER).with("topic", name))
 }
 
 /// Requests the consumer groups that have an offset in a topic, or a connected subscriber.
 pub fn readers(topic: &str) -> Call<Vec<String>> {
-    let request = Request::new(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", topic);
+    let request = RawRequest::new(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", topic);
     Call::new(request, |reply| field(reply, "groupList"))
 }
 
 /// Requests the offsets at both ends of each queue of a topic.
 pub fn queues(topic: &str) -> Call<LastKnown<Vec<(MessageQueue, QueueEnds)>>> {
     Call::new(
-        Request::new(code::GET_TOPIC_STATS_INFO).with("topic", topic),
+        RawRequest::new(code::GET_TOPIC_STATS_INFO).with("topic", topic),
         rows,
     )
 }
 
-fn of_queue(code: i32, topic: &str, queue: i32) -> Request {
-    Request::new(code)
+fn of_queue(code: i32, topic: &str, queue: i32) -> RawRequest {
+    RawRequest::new(code)
         .with("topic", topic)
         .with("queueId", queue)
 }

@@ -3,14 +3,14 @@
 use quorumlog_protocol::codes::request::GET_BROKER_RUNTIME_INFO;
 
 use super::reports::{FIELD, GroupReport, NodeReport};
-use crate::{Call, Request};
+use crate::{Call, RawRequest};
 
 /// Requests the report of one node. The report from a RocketMQ broker has an empty name.
 pub fn node_report() -> Call<NodeReport> {
-    Call::json(Request::new(GET_BROKER_RUNTIME_INFO).with(FIELD, "node"))
+    Call::json(RawRequest::new(GET_BROKER_RUNTIME_INFO).with(FIELD, "node"))
 }
 
 /// Requests the health of a group, with the reports of all members that the node reaches.
 pub fn group_report() -> Call<GroupReport> {
-    Call::json(Request::new(GET_BROKER_RUNTIME_INFO).with(FIELD, "group"))
+    Call::json(RawRequest::new(GET_BROKER_RUNTIME_INFO).with(FIELD, "group"))
 }

@@ -406,7 +406,7 @@ pub enum Command {
         suspend: bool,
     },
     /// Like [`Command::Pop`], for a pop that another node has forwarded. It has no effect if that
-    /// node no longer awaits this copy.
+    /// node no longer awaits this attempt.
     ForwardedPop(ForwardedId, Pop, Vec<PopSelection>),
     /// Releases all queue locks of a client in a group.
     UnlockAll {

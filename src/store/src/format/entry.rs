@@ -106,18 +106,19 @@ pub enum WriteOutcome {
     /// A delivery had no effect: its message is no longer pending, or is not next in its delay
     /// level. For a requeue operation, the message is no longer in the expected state.
     NotNext,
-    /// The deadline of a numbered write has passed. No copy of it has taken or will take effect.
+    /// The deadline of a numbered write has passed. No attempt of it has taken or will take effect.
     TooLate,
-    /// A later write of the session was applied first. No copy has taken or will take effect.
+    /// A later write of the session was applied first. No attempt has taken or will take effect.
     Overtaken,
-    /// This copy had no effect, because its session or its number is closed. An earlier copy may
-    /// have taken effect.
+    /// This attempt had no effect, because its session or its number is closed. An earlier attempt
+    /// may have taken effect.
     Settled,
-    /// This copy had no effect, because its predecessor is missing. A later copy can take effect.
+    /// This attempt had no effect, because its predecessor is missing. A later attempt can take
+    /// effect.
     Skipped,
-    /// The operation was empty. No copy of its write has taken or will take effect.
+    /// The operation was empty. No attempt of its write has taken or will take effect.
     Empty,
-    /// This copy had no effect, because an earlier copy had the given outcome.
+    /// This attempt had no effect, because an earlier attempt had the given outcome.
     Repeated(Box<WriteOutcome>),
     /// The outcome of a command.
     Command(CommandOutcome),
@@ -185,8 +186,8 @@ impl EntryBuilder {
     /// # Panics
     ///
     /// Panics if the id's lowest open number is out of range.
-    pub fn prefix(&mut self, copy: Option<&Numbered>, first: &[Command]) -> &mut EntryBuilder {
-        if let Some(Numbered { id, after }) = copy {
+    pub fn prefix(&mut self, attempt: Option<&Numbered>, first: &[Command]) -> &mut EntryBuilder {
+        if let Some(Numbered { id, after }) = attempt {
             let distance = |earlier: u64| u16::try_from(id.number.checked_sub(earlier)?).ok();
             self.flags |= NUMBERED | after.map_or(0, |_| ORDERED);
             self.prefix.put_u64_le(id.session);
@@ -208,8 +209,8 @@ impl EntryBuilder {
         self
     }
 
-    /// Adds an operation without an effect. With an id, it reveals the outcome of an earlier copy
-    /// of that write, or else keeps all other copies from taking effect.
+    /// Adds an operation without an effect. With an id, it reveals the outcome of an earlier
+    /// attempt of that write, or else keeps all other attempts from taking effect.
     pub fn push_empty(&mut self) {
         let start = self.begin(KIND_EMPTY, 0);
         self.end(start);

@@ -54,7 +54,7 @@ pub(crate) enum EntryOpErrorKind {
 
 /// An operation with its id and its preceding commands.
 pub(crate) struct Unit<'a> {
-    pub copy: Option<Numbered>,
+    pub attempt: Option<Numbered>,
     /// Commands that create the topics and groups of the operation.
     pub first: Vec<Command>,
     pub op: EntryOp<'a>,
@@ -64,7 +64,7 @@ pub(crate) struct Unit<'a> {
 struct UnitHead<'a> {
     /// The kind of the operation, with its flags.
     kind: u8,
-    copy: Option<Numbered>,
+    attempt: Option<Numbered>,
     first: Vec<Command>,
     inner: Cursor<'a>,
 }
@@ -249,8 +249,8 @@ impl<'a> Cursor<'a> {
             bytes: &self.bytes[..at + length],
             at,
         };
-        let copy = (kind & NUMBERED != 0).then(|| inner.numbered(kind & ORDERED != 0));
-        let copy = copy.transpose()?;
+        let attempt = (kind & NUMBERED != 0).then(|| inner.numbered(kind & ORDERED != 0));
+        let attempt = attempt.transpose()?;
         let mut first = Vec::new();
         if kind & WITH_COMMANDS != 0 {
             let length = inner.u32()? as usize;
@@ -258,7 +258,7 @@ impl<'a> Cursor<'a> {
         }
         Ok(UnitHead {
             kind,
-            copy,
+            attempt,
             first,
             inner,
         })
@@ -281,7 +281,7 @@ impl<'a> Cursor<'a> {
         let start = self.at;
         let UnitHead {
             kind,
-            copy,
+            attempt,
             first,
             mut inner,
         } = self.head()?;
@@ -298,7 +298,7 @@ impl<'a> Cursor<'a> {
             KIND_EMPTY => inner.expect_end().map(|()| EntryOp::Empty)?,
             _ => return Err(inner.error_at(start, EntryOpErrorKind::Kind(kind))),
         };
-        Ok(Unit { copy, first, op })
+        Ok(Unit { attempt, first, op })
     }
 
     fn numbered(&mut self, is_ordered: bool) -> Result<Numbered, EntryOpError> {

@@ -1,4 +1,4 @@
-//! The identity of a write, which all of its copies in the log share.
+//! The identity of a write, which all of its attempts in the log share.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 pub const OPEN_NUMBERS_MAX: u64 = 65_536;
 
 /// Idempotency key of a write. The node that received the request assigns it, and uses it for every
-/// copy that it sends to a leader.
+/// attempt that it sends to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteId {
     /// Id of the receiving node's session.
@@ -30,22 +30,22 @@ pub struct Deadline {
     pub ms: i64,
 }
 
-/// One copy of a write in the log.
+/// One attempt of a write in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Numbered {
     /// The write.
     pub id: WriteId,
     /// For an ordered write, the number of the ordered write that the leader proposed before this
-    /// copy, or 0. `None` for an unordered write.
+    /// attempt, or 0. `None` for an unordered write.
     pub after: Option<u64>,
 }
 
-/// One copy of a read or a pop that a node forwards to the leader.
+/// One attempt of a read or a pop that a node forwards to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardedId {
     /// Random id of the request.
     pub request: u64,
-    /// The number of earlier copies. The node awaits only the response to its latest copy.
+    /// The number of earlier attempts. The node awaits only the response to its latest attempt.
     pub repeats: u32,
     /// The time after which the node awaits no response.
     pub deadline: Deadline,

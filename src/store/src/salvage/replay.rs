@@ -261,7 +261,7 @@ impl Replay {
 
     /// Applies an operation whose original outcome is unknown. Only a repeated copy is dropped.
     fn apply_leniently(&mut self, unit: Unit<'_>, visit: Visit<'_>) -> Result<(), SalvageError> {
-        if let Some(copy) = unit.copy.filter(|_| !matches!(unit.op, EntryOp::Empty)) {
+        if let Some(copy) = unit.attempt.filter(|_| !matches!(unit.op, EntryOp::Empty)) {
             let metadata = &mut self.state.metadata;
             let verdict = metadata.sessions.admit(&copy, &metadata.clock);
             let numbers = self.numbers.entry(copy.id.session).or_default();

@@ -87,9 +87,9 @@ impl State {
         unit: Unit<'_>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, EntryOpError> {
-        let Unit { copy, first, op } = unit;
-        if let Some(copy) = &copy
-            && let Some(outcome) = self.metadata.sessions.admit(copy, &self.metadata.clock)
+        let Unit { attempt, first, op } = unit;
+        if let Some(attempt) = &attempt
+            && let Some(outcome) = self.metadata.sessions.admit(attempt, &self.metadata.clock)
         {
             return Ok(outcome);
         }
@@ -107,8 +107,8 @@ impl State {
                     .peek()
                     .and_then(|first| first.as_ref().ok().copied());
                 let outcome = self.send(deduplicate, records, context)?;
-                let pending =
-                    first.filter(|first| copy.is_some() && is_pending_topic(first.record.topic()));
+                let pending = first
+                    .filter(|first| attempt.is_some() && is_pending_topic(first.record.topic()));
                 pending
                     .and_then(|first| held(&first.record, &outcome))
                     .unwrap_or(outcome)
@@ -122,15 +122,15 @@ impl State {
             EntryOp::Command(command) => {
                 #[cfg(feature = "testing")]
                 self.check_decodable(&command)?;
-                let details = copy.and_then(|_| computed_values(&command));
+                let details = attempt.and_then(|_| computed_values(&command));
                 let outcome = self.command_at(command, context.payload_position);
                 let details = details.filter(|_| outcome == CommandOutcome::Done);
                 WriteOutcome::Command(details.unwrap_or(outcome))
             }
             EntryOp::Empty => WriteOutcome::Empty,
         };
-        if let Some(copy) = &copy {
-            self.metadata.sessions.record(copy, &outcome);
+        if let Some(attempt) = &attempt {
+            self.metadata.sessions.record(attempt, &outcome);
         }
         Ok(outcome)
     }

@@ -1,5 +1,5 @@
 //! Sessions, which apply each write of a node at most once and in order, although the log can
-//! contain several copies of it. `routing::stream` describes the sending side.
+//! contain several attempts of it. `routing::stream` describes the sending side.
 //!
 //! Each process opens a session for its node, and gives each write a [`WriteId`]. Before apply
 //! looks at a numbered operation, it takes the first row of this table that matches:
@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | The session is unknown, or the number is below its lowest open number | `Settled` |
 //! | An outcome is recorded | `Repeated`, with that outcome |
-//! | The leader proposed an open write before this copy, and apply has not seen it | `Skipped` |
+//! | The leader proposed an open write before this attempt, and apply has not seen it | `Skipped` |
 //! | The deadline has passed | `TooLate`, which is recorded |
 //! | The write is ordered, and a later ordered write was applied | `Overtaken` |
 //! | Otherwise | The operation's outcome, which is recorded |
@@ -16,7 +16,7 @@
 //! # Safety
 //!
 //! *At most once.* An outcome is dropped only when the lowest open number passes it or the session
-//! ends, and either event rejects all later copies.
+//! ends, and either event rejects all later attempts.
 //!
 //! *In order.* Ordered writes take effect only with rising numbers. Numbers may have gaps, so a
 //! refused write needs no entry. `Skipped` is not needed for safety. It keeps a write that the log
@@ -24,7 +24,8 @@
 //!
 //! *Never late.* Log time does not decrease within a generation, and a deadline holds only in its
 //! generation. The time of an entry can precede the arrival of its later writes, so the leader also
-//! queues no copy after its deadline. The node reports an unknown outcome only after the deadline.
+//! queues no attempt after its deadline. The node reports an unknown outcome only after the
+//! deadline.
 //!
 //! The scheme assumes that session ids are never reused.
 
@@ -61,7 +62,8 @@ struct Session {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sessions {
     by_node: BTreeMap<NodeId, Session>,
-    /// The latest copy of each pop that was forwarded more than once, by deadline and request id.
+    /// The latest attempt of each pop that was forwarded more than once, by deadline and request
+    /// id.
     repeated_pops: BTreeMap<(i64, u64), u32>,
 }
 
@@ -73,9 +75,9 @@ fn has_passed(deadline: Deadline, clock: &ClockState) -> bool {
 }
 
 impl Session {
-    /// Returns the outcome of a copy that must not be applied. See the table of this module.
-    fn verdict(&self, copy: &Numbered, clock: &ClockState) -> Option<WriteOutcome> {
-        let Numbered { id, after } = *copy;
+    /// Returns the outcome of an attempt that must not be applied. See the table of this module.
+    fn verdict(&self, attempt: &Numbered, clock: &ClockState) -> Option<WriteOutcome> {
+        let Numbered { id, after } = *attempt;
         let Some(at) = id.number.checked_sub(self.lowest) else {
             return (!sabotage::on(Sabotage::SettledApplied)).then_some(WriteOutcome::Settled);
         };
@@ -131,29 +133,32 @@ impl Sessions {
         self.by_node.values_mut().find(|session| session.id == id)
     }
 
-    /// Returns the outcome of a copy that must not be applied. After `None`, the caller must apply
-    /// the operation and call [`Sessions::record`].
-    pub(crate) fn admit(&mut self, copy: &Numbered, clock: &ClockState) -> Option<WriteOutcome> {
-        let Some(session) = self.find(copy.id.session) else {
+    /// Returns the outcome of an attempt that must not be applied. After `None`, the caller must
+    /// apply the operation and call [`Sessions::record`].
+    pub(crate) fn admit(&mut self, attempt: &Numbered, clock: &ClockState) -> Option<WriteOutcome> {
+        let Some(session) = self.find(attempt.id.session) else {
             return Some(WriteOutcome::Settled);
         };
-        session.close_before(&copy.id);
+        session.close_before(&attempt.id);
         session.used_ms = clock.log_time_ms;
-        let verdict = session.verdict(copy, clock);
+        let verdict = session.verdict(attempt, clock);
         if let Some(late @ WriteOutcome::TooLate) = &verdict {
-            self.record(copy, late);
+            self.record(attempt, late);
         }
         verdict
     }
 
-    /// Records the outcome of a copy, unless its operation has ended the session.
-    pub(crate) fn record(&mut self, copy: &Numbered, outcome: &WriteOutcome) {
-        let number = copy.id.number;
-        let session = self.find(copy.id.session);
+    /// Records the outcome of an attempt, unless its operation has ended the session.
+    pub(crate) fn record(&mut self, attempt: &Numbered, outcome: &WriteOutcome) {
+        let number = attempt.id.number;
+        let session = self.find(attempt.id.session);
         let Some(session) = session.filter(|session| number >= session.lowest) else {
             return;
         };
-        debug_assert!(copy.id.lowest <= session.lowest, "not admitted: {copy:?}");
+        debug_assert!(
+            attempt.id.lowest <= session.lowest,
+            "not admitted: {attempt:?}"
+        );
         // The encoding of an id bounds this distance.
         let at = (number - session.lowest) as usize;
         if session.outcomes.len() <= at {
@@ -161,14 +166,14 @@ impl Sessions {
         }
         let earlier = session.outcomes[at].replace(outcome.clone());
         let is_first = earlier.is_none() || sabotage::on(Sabotage::NumbersForgotten);
-        debug_assert!(is_first, "{copy:?} already had the outcome {earlier:?}");
-        if copy.after.is_some() {
+        debug_assert!(is_first, "{attempt:?} already had the outcome {earlier:?}");
+        if attempt.after.is_some() {
             session.last = session.last.max(number);
         }
     }
 
-    /// Returns whether a copy of a forwarded pop may take messages: its node still awaits a
-    /// response, and no later copy has been applied.
+    /// Returns whether an attempt of a forwarded pop may take messages: its node still awaits a
+    /// response, and no later attempt has been applied.
     pub(crate) fn admit_pop(&mut self, id: &ForwardedId, clock: &ClockState) -> bool {
         let key = (id.deadline.ms, id.request);
         let latest = self.repeated_pops.get(&key).copied().unwrap_or(0);
@@ -216,7 +221,7 @@ mod tests {
         }
     }
 
-    /// Applies copies of the writes of session 10 at one time. The columns are the number, the
+    /// Applies attempts of the writes of session 10 at one time. The columns are the number, the
     /// lowest open number, the predecessor and the expected outcome.
     #[track_caller]
     fn check(
@@ -232,12 +237,12 @@ mod tests {
                 lowest,
                 deadline,
             };
-            let copy = Numbered { id, after };
-            let outcome = sessions.admit(&copy, &at).unwrap_or_else(|| {
-                sessions.record(&copy, &stored(number));
+            let attempt = Numbered { id, after };
+            let outcome = sessions.admit(&attempt, &at).unwrap_or_else(|| {
+                sessions.record(&attempt, &stored(number));
                 stored(number)
             });
-            assert_eq!(outcome, *expected, "wrong outcome of {copy:?}");
+            assert_eq!(outcome, *expected, "wrong outcome of {attempt:?}");
         }
     }
 
@@ -248,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_gets_the_recorded_outcome_until_its_number_is_closed() {
+    fn an_attempt_gets_the_recorded_outcome_until_its_number_is_closed() {
         let table = [
             (1, 1, Some(0), stored(1)),
             (2, 1, None, stored(2)),
@@ -308,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_latest_copy_of_a_pop_takes_messages_and_only_in_time() {
+    fn only_the_latest_attempt_of_a_pop_takes_messages_and_only_in_time() {
         let mut sessions = Sessions::default();
         for (request, repeats, now_ms, expected) in [
             (1, 0, 0, true),

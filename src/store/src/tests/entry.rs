@@ -48,7 +48,7 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
                 deduplicate,
                 records,
             } => {
-                let number = unit.copy.map(|Numbered { id, after }| {
+                let number = unit.attempt.map(|Numbered { id, after }| {
                     (
                         id.session,
                         id.number,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorumlog_api::{Cause, ClientChannel, ClientResponse, Refusal, ServerCommand};
+use quorumlog_api::{Cause, ClientChannel, ClientResponse, Failure, ServerCommand};
 use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::body::{json, offsets};
 use quorumlog_protocol::codes::{request as code, response};
@@ -53,12 +53,12 @@ async fn call(
         .into_reply()
 }
 
-fn not_connected(remark: String) -> Refusal {
+fn not_connected(remark: String) -> Failure {
     Cause::ClientNotFound.refusal(remark).not_here()
 }
 
 /// Asks a consumer to report its running info, or to consume one message immediately.
-async fn ask_consumer(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn ask_consumer(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let asked = &request.frame().header.ext;
     let group = asked.required("consumerGroup")?;
     let id = asked.required("clientId")?;
@@ -104,7 +104,7 @@ async fn ask_consumer(node: &Admin, request: &Request) -> Result<Reply, Refusal>
 
 /// Asks the group's members on this node for their offsets. The reply maps each client id to the
 /// text that the client returned, and [`merge_status`] combines the replies of all nodes.
-async fn status(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn status(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let asked = &request.frame().header.ext;
     let topic = truncate_for_remark(asked.required("topic")?);
     let group = truncate_for_remark(asked.required("group")?);

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorumlog_api::{ClientResponse, Refusal};
+use quorumlog_api::{ClientResponse, Failure};
 use quorumlog_protocol::body::connections::{self, Connection};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::Reply;
@@ -46,7 +46,7 @@ fn connection(member: &Connected) -> Connection {
     }
 }
 
-fn consumers(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn consumers(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let group = truncate_for_remark(request.frame().header.ext.required("consumerGroup")?);
     let Some(data) = node.clients.registry().consumer(group) else {
         let remark = format!("the consumer group[{group}] not online");
@@ -66,7 +66,7 @@ fn consumers(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     Ok(reply(body))
 }
 
-fn producers(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn producers(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let group = truncate_for_remark(request.frame().header.ext.required("producerGroup")?);
     let members = node.clients.registry().connected_producers(group);
     let members: Vec<_> = members.iter().map(connection).collect();
@@ -78,7 +78,7 @@ fn producers(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     }
 }
 
-fn all_producers(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
+fn all_producers(node: &Admin, _: &Request) -> Result<Reply, Failure> {
     let ago = |time: Duration| node.wall_time_ms() - time.as_millis() as i64;
     let producer = |member: &Connected| {
         connections::producer(&connection(member), ago(member.renewed.elapsed()))
@@ -96,7 +96,7 @@ fn all_producers(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     Ok(reply(json!({"data": BTreeMap::from_iter(groups)})))
 }
 
-fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let topic = request.frame().header.ext.required("topic")?;
     let mut groups = node.store.groups_in(topic);
     groups.extend(node.clients.registry().subscribers(topic));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_api::{Listener, Refusal};
+use quorumlog_api::{Failure, Listener};
 use quorumlog_protocol::body::stats::{
     self, ConsumeStats, DeletedUnread, Progress, QueueEnds, TimeSpan,
 };
@@ -75,7 +75,7 @@ async fn times_before(
     node: &Admin,
     request: &Request,
     places: Vec<(MessageQueue, i64)>,
-) -> Result<Vec<i64>, Refusal> {
+) -> Result<Vec<i64>, Failure> {
     let store = node.store.clone();
     let time = move |(queue, offset): (MessageQueue, i64)| {
         Ok(store
@@ -86,7 +86,7 @@ async fn times_before(
 }
 
 /// Returns the topic named in a request, if it exists.
-fn requested_topic<'a>(node: &Admin, request: &'a Request) -> Result<&'a str, Refusal> {
+fn requested_topic<'a>(node: &Admin, request: &'a Request) -> Result<&'a str, Failure> {
     let topic = truncate_for_remark(request.frame().header.ext.required("topic")?);
     if node.store.topic(topic).is_none() {
         let remark = format!("topic[{topic}] not exist");
@@ -95,7 +95,7 @@ fn requested_topic<'a>(node: &Admin, request: &'a Request) -> Result<&'a str, Re
     Ok(topic)
 }
 
-async fn time_spans(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn time_spans(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let group = request.frame().header.ext.required("group")?;
     let topic = requested_topic(node, request)?;
     let queues = match request.caller.listener {
@@ -130,7 +130,7 @@ fn time_span(
     })
 }
 
-async fn topic_stats(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn topic_stats(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let topic = requested_topic(node, request)?;
     // The empty group name has no offsets, so its lag covers every message of each queue.
     let queues = node.store.lag("", topic);
@@ -184,7 +184,7 @@ async fn add_times(
     node: &Admin,
     request: &Request,
     stats: &mut ConsumeStats,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     let places = stats
         .queues
         .iter()
@@ -196,7 +196,7 @@ async fn add_times(
     Ok(())
 }
 
-fn check_count(queues: usize) -> Result<(), Refusal> {
+fn check_count(queues: usize) -> Result<(), Failure> {
     if queues <= QUEUES_MAX {
         return Ok(());
     }
@@ -208,7 +208,7 @@ fn check_count(queues: usize) -> Result<(), Refusal> {
 
 /// Collects the queues for one reply. Fails as soon as there are more than [`QUEUES_MAX`], without
 /// consuming the rest of the iterator.
-fn for_one_reply<T>(queues: impl IntoIterator<Item = T>) -> Result<Vec<T>, Refusal> {
+fn for_one_reply<T>(queues: impl IntoIterator<Item = T>) -> Result<Vec<T>, Failure> {
     let queues: Vec<_> = queues.into_iter().take(QUEUES_MAX + 1).collect();
     check_count(queues.len())?;
     Ok(queues)
@@ -231,7 +231,7 @@ async fn sum_of_rates<'a, F: Future<Output = f64>>(
 fn requested_stats<'a>(
     node: &Admin,
     request: &'a Request,
-) -> Result<(&'a str, ConsumeStats), Refusal> {
+) -> Result<(&'a str, ConsumeStats), Failure> {
     let ext = &request.frame().header.ext;
     let group = truncate_for_remark(ext.required("consumerGroup")?);
     let given = |name| ext.text(name).filter(|text| !text.trim().is_empty());
@@ -252,7 +252,7 @@ fn requested_stats<'a>(
 }
 
 /// Replies with a group's losses in the requested topic and its POP retries, or in all topics.
-fn deleted_unread(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn deleted_unread(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let ext = &request.frame().header.ext;
     let group = ext.required("consumerGroup")?;
     let mut losses = node.store.deleted_unread(Some(group), node.log_time_ms());
@@ -264,7 +264,7 @@ fn deleted_unread(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS).with_body(json!(losses).to_string()))
 }
 
-async fn one_group(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn one_group(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     if request.frame().header.ext.bool(DeletedUnread::FIELD)? == Some(true) {
         return deleted_unread(node, request);
     }
@@ -291,7 +291,7 @@ fn row_bytes(group: &str, stats: &ConsumeStats) -> usize {
 fn groups_within(
     groups: impl Iterator<Item = (String, ConsumeStats)>,
     bytes_max: usize,
-) -> Result<Vec<(String, ConsumeStats)>, Refusal> {
+) -> Result<Vec<(String, ConsumeStats)>, Failure> {
     let mut rows = Vec::new();
     let mut bytes = 0;
     for (group, stats) in groups {
@@ -309,7 +309,7 @@ fn groups_within(
 }
 
 /// Returns the progress of all groups without timestamps, if it fits into one reply.
-fn stats_of_all(node: &Admin, only_ordered: bool) -> Result<Vec<(String, ConsumeStats)>, Refusal> {
+fn stats_of_all(node: &Admin, only_ordered: bool) -> Result<Vec<(String, ConsumeStats)>, Failure> {
     let is_ordered = |name: &str| node.store.topic(name).is_some_and(|topic| topic.order);
     let groups = node.store.groups().into_iter().map(|group| {
         let mut queues = node.clients.lag_of(&group.name);
@@ -333,7 +333,7 @@ async fn take_turn<'a>(node: &'a Admin, request: &Request) -> MutexGuard<'a, ()>
     }
 }
 
-async fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let only_ordered = request.frame().header.ext.bool("isOrder")?.unwrap_or(false);
     let _turn = take_turn(node, request).await;
     // The reads of a connection wait for its client, and all other listings would wait with them.
@@ -349,7 +349,7 @@ async fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS).with_body(stats::of_groups(&node.config.address(), &groups)))
 }
 
-async fn queue_index(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn queue_index(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let ext = &request.frame().header.ext;
     let topic = truncate_for_remark(ext.required("topic")?);
     let queue = ext.required_i32("queueId")?;

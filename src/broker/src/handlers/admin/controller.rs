@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_config::{Config, node_id};
 use quorumlog_protocol::body::json;
 use quorumlog_protocol::body::replicas::{
@@ -33,7 +33,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(CONTROLLER_GET_SYNC_STATE_DATA => read sync_states, Observer(get_cluster), FreshRead),
 ];
 
-fn refuse(code: i32, why: impl Into<String>) -> Refusal {
+fn refuse(code: i32, why: impl Into<String>) -> Failure {
     (code, why.into()).into()
 }
 
@@ -70,7 +70,7 @@ fn node_of(node: &Admin, broker_id: u64) -> Option<NodeId> {
 
 /// Transfers leadership to the broker that the request names (`mqadmin electMaster`). The reply
 /// names the next leader. If the links are too slow for a transfer, any voter can win.
-async fn elect(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn elect(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let asked = request.frame().header.ext.required_i64("brokerId");
     let asked = asked.map_err(|error| refuse(response::SYSTEM_ERROR, error.to_string()))?;
     let to = u64::try_from(asked).ok().and_then(|id| node_of(node, id));
@@ -109,7 +109,7 @@ async fn elect(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 
 /// Performs the next step of adding or removing a voter. `SYSTEM_BUSY` means that the change is
 /// still in progress and that the caller should repeat the request.
-async fn set_voter(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn set_voter(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let ext = &request.frame().header.ext;
     let invalid = |why: &str| refuse(response::INVALID_PARAMETER, why);
     let (Some(id), Ok(Some(votes))) = (ext.text("node").and_then(node_id), ext.bool("votes"))
@@ -136,7 +136,7 @@ async fn set_voter(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 }
 
 /// Raises the group's format level to the field `level`, unless the group has reached that level.
-async fn finalize_upgrade(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn finalize_upgrade(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let level = request.frame().header.ext.text("level");
     let Some(Ok(level @ 1..)) = level.map(str::parse::<u16>) else {
         let why = "the field level must be a format level, such as 2";
@@ -154,12 +154,12 @@ async fn finalize_upgrade(node: &Admin, request: &Request) -> Result<Reply, Refu
         LevelError::Unreachable(id) => refuse(response::SYSTEM_BUSY, labeled(id)),
         LevelError::Changing => refuse(response::SYSTEM_BUSY, text),
         LevelError::Refused(refusal) => refusal.into(),
-        LevelError::Unknown(_) => Refusal::Unknown(text),
+        LevelError::Unknown(_) => Failure::Unknown(text),
     })
 }
 
 /// Lists the terms in this node's log with their position ranges (`mqadmin getBrokerEpoch`).
-async fn epochs(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
+async fn epochs(node: &Admin, _: &Request) -> Result<Reply, Failure> {
     let group = &node.routing.group;
     let terms = group.terms().await;
     let terms = terms.map_err(|error| refuse(response::SYSTEM_ERROR, error.to_string()))?;
@@ -191,7 +191,7 @@ async fn epochs(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
 
 /// Removes permanently lost slaves from the group (`mqadmin cleanBrokerMetadata`). A starting
 /// master otherwise waits for a response from each of them.
-async fn remove_slaves(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn remove_slaves(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let ext = &request.frame().header.ext;
     let invalid = |why: String| refuse(response::CONTROLLER_INVALID_CLEAN_BROKER_METADATA, why);
     let ids = ext.text("brokerControllerIdsToClean").unwrap_or_default();
@@ -217,7 +217,7 @@ async fn remove_slaves(node: &Admin, request: &Request) -> Result<Reply, Refusal
 }
 
 /// Describes the group as a controller cluster (`mqadmin getControllerMetaData`).
-fn metadata(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
+fn metadata(node: &Admin, _: &Request) -> Result<Reply, Failure> {
     let leader = node.routing.leadership().leader();
     Ok(controller_metadata(
         &node.live(),
@@ -252,7 +252,7 @@ pub(crate) fn controller_metadata(
         .with("peers", peers.join(";"))
 }
 
-fn sync_states(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn sync_states(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let asked: Vec<String> = serde_json::from_slice(&request.frame().body).map_err(|error| {
         let remark = format!("the body is not a list of broker names: {error}");
         (response::SYSTEM_ERROR, remark)

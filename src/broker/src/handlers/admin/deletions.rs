@@ -5,7 +5,7 @@
 //! only if the deletion is an operation of its own.
 
 use futures_util::future::join_all;
-use quorumlog_api::{Cause, ClientRequest, Outcome, Refusal};
+use quorumlog_api::{Cause, ClientRequest, Failure, Outcome};
 use quorumlog_protocol::body::deletions::{GroupDeletions, TopicDeletions};
 use quorumlog_protocol::body::from_json;
 use quorumlog_protocol::codes::{request as code, response};
@@ -31,14 +31,14 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
 ];
 
 /// A request that was admitted is denied only if its user loses the right while the deletions run.
-fn refuse(_: &Admin, _: &Request, refusal: Refusal) -> Option<Outcome> {
+fn refuse(_: &Admin, _: &Request, refusal: Failure) -> Option<Outcome> {
     Some(Err(match refusal.cause() {
-        Some(Cause::Denied) => Refusal::Unknown(refusal.to_string()),
+        Some(Cause::Denied) => Failure::Unknown(refusal.to_string()),
         _ => refusal,
     }))
 }
 
-async fn topics(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn topics(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let asked: TopicDeletions = from_json("a list of topics", &request.frame().body)?;
     let deletion = |name: &String| {
         deletable(name, &node.config)?;
@@ -49,7 +49,7 @@ async fn topics(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     delete_each(node, request, &asked.topic_list, deletion).await
 }
 
-async fn groups(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn groups(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let asked: GroupDeletions = from_json("a list of groups", &request.frame().body)?;
     let deletion = |name: &String| {
         names::check_group(name).map_err(|why| Cause::InvalidParameter.refusal(why.to_string()))?;
@@ -65,8 +65,8 @@ async fn delete_each(
     node: &Admin,
     request: &Request,
     names: &[String],
-    deletion: impl Fn(&String) -> Result<Frame, Refusal>,
-) -> Result<Reply, Refusal> {
+    deletion: impl Fn(&String) -> Result<Frame, Failure>,
+) -> Result<Reply, Failure> {
     if !(1..=NAMES_MAX).contains(&names.len()) {
         let remark = format!("the list must have from 1 to {NAMES_MAX} names");
         return Err(Cause::InvalidParameter.refusal(remark));
@@ -86,21 +86,21 @@ async fn delete_each(
         node.routing.submit(single, Box::new(responder));
         outcome
     };
-    let stopped = |_| Err(Refusal::Unknown("the node has stopped".into()));
+    let stopped = |_| Err(Failure::Unknown("the node has stopped".into()));
     let outcomes = join_all(frames.into_iter().map(submit)).await.into_iter();
     let refusals = outcomes.filter_map(|outcome| outcome.unwrap_or_else(stopped).err());
     combined(refusals.collect(), names.len()).map(|()| Reply::new(response::SUCCESS))
 }
 
 /// Returns the result of `count` deletions. It is a refusal only if none can have taken effect.
-fn combined(refusals: Vec<Refusal>, count: usize) -> Result<(), Refusal> {
+fn combined(refusals: Vec<Failure>, count: usize) -> Result<(), Failure> {
     let Some(first) = refusals.first() else {
         return Ok(());
     };
-    if refusals.len() == count && refusals.iter().all(Refusal::is_definite) {
+    if refusals.len() == count && refusals.iter().all(Failure::is_definite) {
         return Err(first.clone());
     }
-    Err(Refusal::Unknown(format!(
+    Err(Failure::Unknown(format!(
         "{} of {count} deletions are not confirmed, so repeat the request: {first}",
         refusals.len()
     )))
@@ -112,8 +112,8 @@ mod tests {
 
     #[test]
     fn a_list_is_refused_only_if_each_deletion_was() {
-        let busy = || Refusal::Busy("full".into());
-        let unknown = Refusal::Unknown("late".into());
+        let busy = || Failure::Busy("full".into());
+        let unknown = Failure::Unknown("late".into());
         for (refusals, is_definite) in [
             (vec![], None),
             (vec![busy()], Some(false)),
@@ -121,7 +121,7 @@ mod tests {
             (vec![busy(), busy()], Some(true)),
         ] {
             let refusal = combined(refusals, 2).err();
-            assert_eq!(refusal.as_ref().map(Refusal::is_definite), is_definite);
+            assert_eq!(refusal.as_ref().map(Failure::is_definite), is_definite);
         }
     }
 }

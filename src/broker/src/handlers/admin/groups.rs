@@ -7,7 +7,7 @@ mod resend_rules;
 
 use std::collections::BTreeMap;
 
-use quorumlog_api::{Cause, ClientResponse, Outcome, Refusal, RequestKind};
+use quorumlog_api::{Cause, ClientResponse, Failure, Outcome, RequestKind};
 use quorumlog_protocol::attributes::Scope;
 use quorumlog_protocol::body::groups::{GroupSettings, group_table};
 use quorumlog_protocol::body::{from_json, json};
@@ -61,11 +61,11 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(GET_SUBSCRIPTIONGROUP_CONFIG => read one_group, Client(read_group), FreshRead),
 ];
 
-fn invalid(why: impl ToString) -> Refusal {
+fn invalid(why: impl ToString) -> Failure {
     (response::INVALID_PARAMETER, why.to_string()).into()
 }
 
-fn update(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn update(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     if request.frame().body.is_empty() {
         return Ok(Reply::new(response::SUCCESS).into());
     }
@@ -95,7 +95,7 @@ fn updated(node: &Admin, request: &Request, _: WriteOutcome) -> Outcome {
     Ok(ClientResponse::Done)
 }
 
-fn delete(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn delete(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let ext = &request.frame().header.ext;
     let name = ext.required("groupName")?.to_string();
     names::check_group(&name).map_err(invalid)?;
@@ -111,7 +111,7 @@ fn delete(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     protection::admit(&node.retention, &name, None, command.into()).map(Prepared::Write)
 }
 
-fn one_group(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn one_group(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let name = request.frame().header.ext.required("group");
     let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let group = node.group_or_new(name)?;
@@ -119,14 +119,14 @@ fn one_group(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 }
 
 /// Lists the topics in which a group has offsets.
-fn topics_of_group(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn topics_of_group(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let group = request.frame().header.ext.required("group")?;
     let topics = node.store.topics_of(group);
     let body = json!({"brokerAddr": node.address().to_string(), "topicList": topics});
     Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
 }
 
-fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let (known, most) = requested_page(request, "groupSeq", "maxGroupNum")?;
     let all: Vec<_> = node.store.groups().into_iter().map(settings).collect();
     let reply = Reply::new(response::SUCCESS).with("totalGroupNum", all.len());
@@ -138,7 +138,7 @@ fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 pub(crate) fn requested_group(
     asked: GroupSettings,
     mut attributes: BTreeMap<String, String>,
-) -> Result<SubscriptionGroupConfig, Refusal> {
+) -> Result<SubscriptionGroupConfig, Failure> {
     let name = asked.group_name.unwrap_or_default();
     names::check_group(&name).map_err(invalid)?;
     change_attributes(&mut attributes, &asked.attributes.unwrap_or_default())?;
@@ -182,7 +182,7 @@ pub(crate) fn requested_group(
 fn change_attributes(
     attributes: &mut BTreeMap<String, String>,
     changes: &BTreeMap<String, String>,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     for (change, value) in changes {
         let shown = truncate_for_remark(change);
         match change.split_at_checked(1) {
@@ -207,7 +207,7 @@ fn change_attributes(
     Ok(())
 }
 
-fn in_range(name: &str, asked: Option<i64>, most: u32) -> Result<Option<u32>, Refusal> {
+fn in_range(name: &str, asked: Option<i64>, most: u32) -> Result<Option<u32>, Failure> {
     let checked = |asked: i64| {
         let fits = u32::try_from(asked).ok().filter(|asked| *asked <= most);
         fits.ok_or_else(|| invalid(format!("{name} must be from 0 to {most}, but is {asked}")))
@@ -236,7 +236,7 @@ fn settings(group: SubscriptionGroupConfig) -> GroupSettings {
 }
 
 /// Lists the request modes that were set explicitly, by topic and group.
-fn all_request_modes(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
+fn all_request_modes(node: &Admin, _: &Request) -> Result<Reply, Failure> {
     let mut body = json!({"messageRequestModeMap": {}});
     for (topic, groups) in node.store.request_modes() {
         for (group, RequestMode { mode, share }) in groups {
@@ -248,7 +248,7 @@ fn all_request_modes(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
 }
 
-fn set_request_mode(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn set_request_mode(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let SetRequestMode {
         topic,
         consumer_group: group,

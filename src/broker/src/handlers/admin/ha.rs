@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_config::{BrokerRole, check_address};
 use quorumlog_protocol::body::json;
 use quorumlog_protocol::body::replicas::{HaConnection, HaStatus};
@@ -88,7 +88,7 @@ fn new_id(node: &Admin, wants_remote: bool) -> NodeId {
 
 /// Adds a slave as a Raft learner, and assigns it a node id on its first request. A new slave
 /// replaces the unreachable members that had its `brokerId`.
-async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let refuse = |remark: String| (response::SYSTEM_ERROR, remark);
     // An empty broker of the original would adopt the copy, and serve it to real clients.
     if node.routing.group.is_rehearsal() {
@@ -145,12 +145,12 @@ async fn add_slave(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
     group
         .add_learner(slave, address)
         .await
-        .map_err(|error| Refusal::Busy(error.to_string()))?;
+        .map_err(|error| Failure::Busy(error.to_string()))?;
     for old in replaced {
         group
             .remove_learner(old)
             .await
-            .map_err(|error| Refusal::Busy(error.to_string()))?;
+            .map_err(|error| Failure::Busy(error.to_string()))?;
     }
     Ok(Reply::new(response::SUCCESS)
         .with("group", group.name())
@@ -223,7 +223,7 @@ pub(crate) fn addresses(node: &Admin) -> BTreeMap<NodeId, String> {
     nodes.map(|node| (node.node, node.address)).collect()
 }
 
-async fn ha_status(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn ha_status(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let group = &node.routing.group;
     if request.frame().header.ext.text(IDENTIFY).is_some() {
         return Ok(Reply::new(response::SUCCESS).with_body(json(&group.process())));

@@ -1,7 +1,7 @@
 //! The commands that a node writes on its own behalf, such as the creation of a consumer group for
 //! a heartbeat. They take the same path to the log as the writes of its clients.
 
-use quorumlog_api::{Cause, ClientResponse, Owner, ProposeRequest, Refusal, RequestKind};
+use quorumlog_api::{Cause, ClientResponse, Failure, Owner, ProposeRequest, RequestKind};
 use quorumlog_protocol::names::is_retry_topic;
 use quorumlog_raft::{NodeId, WriteKind};
 use quorumlog_store::Command;
@@ -22,7 +22,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint::write(
     &|node, _, _| Ok(ClientResponse::Applied(node.store.applied_index())),
 )];
 
-fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let ProposeRequest(encoded) = request.payload();
     let command = codec::decode(encoded);
     let command = command.map_err(|error| Cause::Malformed.refusal(error.to_string()))?;

@@ -8,7 +8,7 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_api::{Listener, Outcome, Refusal};
+use quorumlog_api::{Failure, Listener, Outcome};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::{FRAME_BYTES_MAX, Reply};
 use quorumlog_protocol::message::Record;
@@ -59,7 +59,7 @@ struct Matches {
 
 /// Returns the messages with a given key. A write front returns no messages, because the Java
 /// client queries every broker name of a route and concatenates the results.
-async fn query(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn query(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let asked = QueryMessage::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let messages_max = if asked.unique {
@@ -130,7 +130,7 @@ fn store_host(node: &Admin) -> SocketAddrV4 {
 }
 
 /// Replies with the message at a log position.
-async fn view(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn view(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let offset = request.frame().header.ext.required_i64("offset")?;
     let message = message_at(node, request, offset).await?;
     node.check_record(&request.caller, &Record::stored(&message), needs::READ)?;
@@ -139,7 +139,7 @@ async fn view(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 
 /// Reads the message at log position `offset`. Fails if no message starts there, or if no majority
 /// is available to confirm that.
-pub async fn message_at(node: &Admin, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
+pub async fn message_at(node: &Admin, request: &Request, offset: i64) -> Result<Bytes, Failure> {
     let host = node.address();
     let read = move |store: &Store| match u64::try_from(offset) {
         Ok(position) => store.message_at(position, host),
@@ -166,7 +166,7 @@ async fn look_up(
     request: &Request,
     one: bool,
     search: KeySearch,
-) -> Result<Matches, Refusal> {
+) -> Result<Matches, Failure> {
     let search = key_search::complete(node, Some(request), search).await?;
     let mut search = search.map_err(unreadable)?;
     // An incomplete search is resumed too, because the newest entries may have a match.
@@ -206,7 +206,7 @@ fn with_destination_topic(message: Bytes) -> Bytes {
 }
 
 /// Reports any failure except an invalid request as unknown: the message may well be stored.
-fn undecided(refusal: Refusal) -> Outcome {
+fn undecided(refusal: Failure) -> Outcome {
     if refusal.cause().is_some() {
         return Err(refusal);
     }

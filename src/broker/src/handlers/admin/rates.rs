@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorumlog_api::{
-    ClientRequest, ClientResponse, DeliveryRateRequest, Listener, Outcome, Refusal, RequestKind,
+    ClientRequest, ClientResponse, DeliveryRateRequest, Failure, Listener, Outcome, RequestKind,
 };
 use quorumlog_protocol::body::json;
 use quorumlog_protocol::body::stats::{Rate, Rates};
@@ -30,7 +30,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
 
 pub const MINUTE: Duration = Duration::from_secs(60);
 
-fn rates(node: &Context, request: &Request) -> Result<Reply, Refusal> {
+fn rates(node: &Context, request: &Request) -> Result<Reply, Failure> {
     let ext = &request.frame().header.ext;
     let name = truncate_for_remark(ext.required("statsName")?);
     let key = truncate_for_remark(ext.required("statsKey")?);

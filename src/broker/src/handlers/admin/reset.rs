@@ -3,7 +3,7 @@
 //! By default, a consumer receives the new offset in the reply to its next pull. With
 //! `useServerSideResetOffset=false`, the leader sends the offsets to its connected consumers.
 
-use quorumlog_api::{Language, Listener, Outcome, Refusal, RequestKind, ServerCommand};
+use quorumlog_api::{Failure, Language, Listener, Outcome, RequestKind, ServerCommand};
 use quorumlog_protocol::body::{MessageQueue, offsets};
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
@@ -30,7 +30,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[Endpoint {
     )
 }];
 
-async fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+async fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let asked = ResetOffset::read(&request.frame().header.ext)?;
     // Tools send the request to every broker name of a route, and the reset must happen only once.
     if request.caller.listener == Listener::WriteFront {
@@ -102,7 +102,7 @@ async fn offsets_by_time(
     request: &Request,
     asked: &ResetOffset<'_>,
     queues: Vec<i32>,
-) -> Result<Vec<(i32, i64)>, Refusal> {
+) -> Result<Vec<(i32, i64)>, Failure> {
     let (topic, time) = (asked.topic.to_string(), asked.timestamp);
     let store = node.store.clone();
     let find = move |queue: i32| -> Result<(i32, i64), StoreError> {

@@ -2,7 +2,7 @@
 //!
 //! Changes are stored in the log, so they apply to every node and override its configuration file.
 
-use quorumlog_api::{Cause, Refusal, RequestKind};
+use quorumlog_api::{Cause, Failure, RequestKind};
 use quorumlog_config::live::{OVERRIDDEN, as_properties, read_changes};
 use quorumlog_config::{PREFERRED_LEADER, node_id};
 use quorumlog_protocol::codes::{request as code, response};
@@ -30,7 +30,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(GET_BROKER_CONFIG => read config, Observer(get_cluster), ThisNode),
 ];
 
-fn update_config(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn update_config(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let changes = read_changes(&String::from_utf8_lossy(&request.frame().body));
     let changes = changes.map_err(|why| (response::NO_PERMISSION, why.to_string()))?;
     if let Some(list) = changes.get(PREFERRED_LEADER) {
@@ -50,7 +50,7 @@ fn update_config(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 /// Fails if a list of preferred leaders names a node that cannot lead.
-fn check_preferred(list: &str, voters: &[NodeId], witnesses: &[NodeId]) -> Result<(), Refusal> {
+fn check_preferred(list: &str, voters: &[NodeId], witnesses: &[NodeId]) -> Result<(), Failure> {
     let can_lead = |id: &NodeId| voters.contains(id) && !witnesses.contains(id);
     let mut ids = list.split(';').map(str::trim).filter_map(node_id);
     let Some(wrong) = ids.find(|id| !can_lead(id)) else {
@@ -65,7 +65,7 @@ fn check_preferred(list: &str, voters: &[NodeId], witnesses: &[NodeId]) -> Resul
     )))
 }
 
-fn config(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn config(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let mut values = node.live().values();
     let leads = node.routing.group.view().borrow().leader == Some(node.id());
     values.insert("brokerRole".into(), node.config.role(leads).into());

@@ -2,7 +2,7 @@
 //!
 //! System topics cannot be changed by request. Automatic creation on the first send is in `send`.
 
-use quorumlog_api::{Cause, Refusal, RequestKind};
+use quorumlog_api::{Cause, Failure, RequestKind};
 use quorumlog_config::Config;
 use quorumlog_protocol::body::{TopicSettings, from_json, json, topic_list, topic_table};
 use quorumlog_protocol::codes::{request as code, response};
@@ -54,11 +54,11 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
 ];
 
 /// Does nothing: a queue is deleted with its topic, and a queue index with its messages.
-fn clean(_: &Admin, _: &Request) -> Result<Reply, Refusal> {
+fn clean(_: &Admin, _: &Request) -> Result<Reply, Failure> {
     Ok(Reply::new(response::SUCCESS))
 }
 
-fn create(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn create(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let asked = CreateTopic::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let topic = supported_topic(node, &asked)?;
@@ -84,7 +84,7 @@ fn labels_topics(node: &Admin) -> bool {
 }
 
 /// Creates or updates all topics of a list atomically.
-fn create_all(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn create_all(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct List {
@@ -115,13 +115,13 @@ fn create_all(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     node.creation(request, command).map(Prepared::Write)
 }
 
-fn system_topics(node: &Admin, _: &Request) -> Result<Reply, Refusal> {
+fn system_topics(node: &Admin, _: &Request) -> Result<Reply, Failure> {
     let mut names = node.store.topic_names();
     names.retain(|name| is_system_topic(name, &node.config));
     Ok(Reply::new(response::SUCCESS).with_body(topic_list(&names)))
 }
 
-fn delete(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn delete(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let name = request.frame().header.ext.text("topic").unwrap_or_default();
     deletable(name, &node.config)?;
     let name = name.to_string();
@@ -129,7 +129,7 @@ fn delete(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 /// Returns one topic's configuration. RocketMQ's proxy reads the topic's message type from it.
-fn one_topic(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn one_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let name = request.frame().header.ext.required("topic");
     let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let topic = node.store.topic(name).ok_or_else(|| {
@@ -140,7 +140,7 @@ fn one_topic(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 }
 
 /// Returns a page of topic configurations. `topicSeq` is the number of topics to skip.
-fn all_topics(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn all_topics(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let (known, most) = requested_page(request, "topicSeq", "maxTopicNum")?;
     let topics = node.store.topics();
     // A client restarts from the first page if the version changes between two pages.
@@ -157,11 +157,11 @@ pub(crate) fn requested_page(
     request: &Request,
     known: &'static str,
     most: &'static str,
-) -> Result<(usize, usize), Refusal> {
+) -> Result<(usize, usize), Failure> {
     let count = |field| {
         let asked = request.frame().header.ext.i32(field);
         let asked = asked.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-        Ok::<_, Refusal>(asked.and_then(|count| usize::try_from(count).ok()))
+        Ok::<_, Failure>(asked.and_then(|count| usize::try_from(count).ok()))
     };
     Ok((
         count(known)?.unwrap_or(0),
@@ -178,7 +178,7 @@ fn is_system_topic(topic: &str, config: &Config) -> bool {
 }
 
 /// Like [`requested_topic`], and also checks that all nodes can serve a new priority topic.
-fn supported_topic(node: &Admin, asked: &CreateTopic<'_>) -> Result<TopicConfig, Refusal> {
+fn supported_topic(node: &Admin, asked: &CreateTopic<'_>) -> Result<TopicConfig, Failure> {
     let before = node.store.topic(asked.topic);
     let was_priority = before
         .as_ref()
@@ -195,7 +195,7 @@ fn requested_topic(
     asked: &CreateTopic<'_>,
     before: Option<TopicConfig>,
     config: &Config,
-) -> Result<TopicConfig, Refusal> {
+) -> Result<TopicConfig, Failure> {
     let invalid = |remark: String| Cause::InvalidParameter.refusal(remark);
     names::check_topic(asked.topic).map_err(|problem| invalid(problem.to_string()))?;
     if is_system_topic(asked.topic, config) {
@@ -244,7 +244,7 @@ fn requested_topic(
     })
 }
 
-fn attribute_changes(before: Option<TopicConfig>, attributes: &str) -> Result<String, Refusal> {
+fn attribute_changes(before: Option<TopicConfig>, attributes: &str) -> Result<String, Failure> {
     if attributes.len() > ATTRIBUTES_BYTES_MAX {
         let remark = format!(
             "attributes may have at most {ATTRIBUTES_BYTES_MAX} bytes, but have {}",
@@ -257,7 +257,7 @@ fn attribute_changes(before: Option<TopicConfig>, attributes: &str) -> Result<St
     Ok(attributes.to_string())
 }
 
-pub(super) fn deletable(topic: &str, config: &Config) -> Result<(), Refusal> {
+pub(super) fn deletable(topic: &str, config: &Config) -> Result<(), Failure> {
     // No topic can have an invalid name, and an oversized name should not be written to the log.
     names::check_topic(topic)
         .map_err(|problem| (response::INVALID_PARAMETER, problem.to_string()))?;

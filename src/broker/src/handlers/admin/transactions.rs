@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorumlog_api::{ClientResponse, Outcome, Refusal, RequestKind};
+use quorumlog_api::{ClientResponse, Failure, Outcome, RequestKind};
 use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
@@ -44,7 +44,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
 
 /// Returns the transaction ids that a request selects with the optional fields `firstId` and
 /// `endId`.
-fn requested_ids(request: &Request) -> Result<Range<i64>, Refusal> {
+fn requested_ids(request: &Request) -> Result<Range<i64>, Failure> {
     let ext = &request.frame().header.ext;
     Ok(ext.i64("firstId")?.unwrap_or(0)..ext.i64("endId")?.unwrap_or(i64::MAX))
 }
@@ -55,7 +55,7 @@ async fn select(
     node: &Admin,
     request: &Request,
     limit: usize,
-) -> Result<(Vec<Half>, usize), Refusal> {
+) -> Result<(Vec<Half>, usize), Failure> {
     let ext = &request.frame().header.ext;
     let group = ext.required("producerGroup")?.to_string();
     let ids = requested_ids(request)?;
@@ -66,7 +66,7 @@ async fn select(
 }
 
 /// Lists the oldest transactions of a producer group, or the largest groups if none is named.
-async fn list(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn list(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let body = if request.frame().header.ext.text("producerGroup").is_some() {
         let end_id = node
             .store
@@ -104,7 +104,7 @@ fn describe(half: &Half, message: &Bytes) -> Value {
 }
 
 /// Ends one batch of the selected transactions, and reports how many remain.
-async fn resolve(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Refusal> {
+async fn resolve(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Failure> {
     let resolution = match request.frame().header.ext.required("outcome")? {
         "commit" => Resolution::Commit,
         "rollback" => Resolution::Rollback,
@@ -133,11 +133,11 @@ async fn resolve(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Re
 }
 
 /// Opens an abandoned transaction again, with a check count of 0.
-async fn resume(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+async fn resume(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let ext = &request.frame().header.ext;
     let failed = |why: &str| {
         let remark = format!("cannot resume the transaction: {why}");
-        Refusal::from((response::SYSTEM_ERROR, remark))
+        Failure::from((response::SYSTEM_ERROR, remark))
     };
     let (_, position) = parse_offset_message_id(ext.required("msgId")?)
         .ok_or_else(|| failed("msgId is not an offset message id"))?;
@@ -182,7 +182,7 @@ async fn resume(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 /// Returns whether an abandoned transaction has been resumed and is still open.
-async fn is_open(node: &Admin, topic: &str, abandoned: &Record<'_>) -> Result<bool, Refusal> {
+async fn is_open(node: &Admin, topic: &str, abandoned: &Record<'_>) -> Result<bool, Failure> {
     let key = abandoned.properties().hot().unique_key;
     let sent = (abandoned.born_ms(), abandoned.body_crc());
     let is_same = move |half: &Record<'_>| {

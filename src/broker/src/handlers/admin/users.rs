@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlog_api::{Cause, Principal, REPLY_WITHIN, Refusal, RequestKind};
+use quorumlog_api::{Cause, Failure, Principal, REPLY_WITHIN, RequestKind};
 use quorumlog_limits::LogRateLimit;
 use quorumlog_protocol::access::wire::{self, AclInfo, UserInfo};
 use quorumlog_protocol::access::{Change, Credentials, PolicyError, User, Users, password};
@@ -64,11 +64,11 @@ const fn showing(code: i32) -> Endpoint<Admin> {
     .expensive()
 }
 
-fn invalid(error: impl ToString) -> Refusal {
+fn invalid(error: impl ToString) -> Failure {
     Cause::InvalidParameter.refusal(error.to_string())
 }
 
-fn change(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
+fn change(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let (name, change) = requested_change(request)?;
     Users::check_name(&name).map_err(invalid)?;
     let (routing, login) = (&node.routing, request.caller.login);
@@ -82,7 +82,7 @@ fn change(node: &Admin, request: &Request) -> Result<Prepared, Refusal> {
     Ok(command.into())
 }
 
-fn requested_change(request: &Request) -> Result<(String, Change), Refusal> {
+fn requested_change(request: &Request) -> Result<(String, Change), Failure> {
     let (header, body) = (&request.frame().header, &request.frame().body);
     let field = |name| header.ext.text(name).filter(|text| !text.trim().is_empty());
     // The audit log has the header's name, so the body must not name another user.
@@ -139,7 +139,7 @@ fn list<T: Serialize>(found: impl Iterator<Item = T>) -> Reply {
     reply(Some(Vec::from_iter(found)).filter(|all| !all.is_empty()))
 }
 
-fn show(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+fn show(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let (header, users) = (&request.frame().header, node.routing.authorizer.users());
     let field = |name| header.ext.text(name).unwrap_or_default();
     let acl = |user: &User, filter| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_api::{
-    Caller, Cause, ClientResponse, HeartbeatResponse, Outcome, Refusal, UnregisterRequest,
+    Caller, Cause, ClientResponse, Failure, HeartbeatResponse, Outcome, UnregisterRequest,
 };
 use quorumlog_limits::Pacer;
 use quorumlog_protocol::access::{Actions, Grant};
@@ -149,7 +149,7 @@ fn unlock_all(
     request: &Request,
     group: &str,
     client: &str,
-) -> impl Future<Output = Result<(), Refusal>> + use<> {
+) -> impl Future<Output = Result<(), Failure>> + use<> {
     let (routing, known) = (&node.routing, node.store.locked_by(group, client));
     // Most consumers hold no lock, and must be able to stop while the group accepts no writes.
     let holds_locks = !known.is_empty();
@@ -171,7 +171,7 @@ fn unlock_all(
             client: client.into(),
             except,
         };
-        Ok::<_, Refusal>((
+        Ok::<_, Failure>((
             permit,
             routing.write_for(&request.caller, &command, request.deadline),
         ))
@@ -179,7 +179,7 @@ fn unlock_all(
     async move {
         if let Some((_permit, written)) = write.transpose()? {
             match written.await {
-                Err(Refusal::NoQuorum(_) | Refusal::Busy(_)) if !holds_locks => {}
+                Err(Failure::NoQuorum(_) | Failure::Busy(_)) if !holds_locks => {}
                 written => drop(written?),
             }
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use quorumlog_api::{Cause, Language, PullRequest, Refusal};
+use quorumlog_api::{Cause, Failure, Language, PullRequest};
 use quorumlog_protocol::body::Subscription;
 use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::sql::Sql;
@@ -32,7 +32,7 @@ pub(crate) struct SubscriptionData {
     pub data: Subscription,
     /// The compiled filter. It is compiled by the first pull that needs the filter, and shared by
     /// all later pulls.
-    filter: OnceLock<Result<Filter, Refusal>>,
+    filter: OnceLock<Result<Filter, Failure>>,
     /// Set when a pull has a newer subscription version. The next heartbeat response then requests
     /// the full subscriptions.
     outdated: OnceLock<()>,
@@ -53,7 +53,7 @@ impl SubscriptionData {
 
     /// Returns the compiled filter. `sql` is `enablePropertyFilter`, which can change at run time,
     /// so the cached result does not depend on it.
-    pub fn filter(&self, sql: bool) -> Result<Filter, Refusal> {
+    pub fn filter(&self, sql: bool) -> Result<Filter, Failure> {
         check_enabled(&self.data.expression_type, sql)?;
         let compile = || compile(&self.data.expression_type, &self.data.expression, true);
         self.filter.get_or_init(compile).clone()
@@ -77,7 +77,7 @@ pub(crate) fn filter_hash(data: &Subscription) -> u64 {
     tags.into_iter().fold(1, add)
 }
 
-fn check_enabled(expression_type: &str, sql: bool) -> Result<(), Refusal> {
+fn check_enabled(expression_type: &str, sql: bool) -> Result<(), Failure> {
     if sql || is_by_tag(expression_type) {
         return Ok(());
     }
@@ -89,7 +89,7 @@ fn check_enabled(expression_type: &str, sql: bool) -> Result<(), Refusal> {
 }
 
 /// Compiles a filter expression. `sql` is `enablePropertyFilter`.
-pub(crate) fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, Refusal> {
+pub(crate) fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, Failure> {
     check_enabled(expression_type, sql)?;
     let compiled = match expression_type {
         _ if text.len() > EXPRESSION_BYTES_MAX => Err(format!(
@@ -124,7 +124,7 @@ pub(crate) fn filter_of(
     registered: &Registered,
     broadcast_enable: bool,
     sql: bool,
-) -> Result<Filter, Refusal> {
+) -> Result<Filter, Failure> {
     let own_filter = |text| compile(&pull.expression_type, text, sql);
     let text = pull
         .expression
@@ -166,7 +166,7 @@ pub(crate) fn filter_of(
 /// A recently restarted leader would otherwise reject whole groups until their next heartbeat. This
 /// is safe only for tag filters of Java clients, which check the tags again on their side.
 pub(crate) fn may_serve_unfiltered(
-    refusal: &Refusal,
+    refusal: &Failure,
     pull: &PullRequest,
     language: Language,
 ) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_api::{Cause, MessageType, Refusal};
+use quorumlog_api::{Cause, Failure, MessageType};
 use quorumlog_protocol::attributes::{
     self, CLEANUP_POLICY, MESSAGE_TYPE, PRIORITY, QUEUE_TYPE, Scope,
 };
@@ -42,7 +42,7 @@ pub(crate) fn is_priority(kept: &str) -> bool {
 /// # Errors
 ///
 /// Returns [`Cause::Malformed`] if a change is malformed, repeated or not allowed.
-pub(crate) fn check_changes(before: Option<&str>, requested: &str) -> Result<(), Refusal> {
+pub(crate) fn check_changes(before: Option<&str>, requested: &str) -> Result<(), Failure> {
     let malformed = |why: String| Err(Cause::Malformed.refusal(why));
     let (kept, mut named) = (read(before.unwrap_or_default()), BTreeSet::new());
     for part in requested
@@ -87,7 +87,7 @@ pub(crate) fn check_value(
     key: &str,
     value: &str,
     stored: Option<&str>,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     match attributes::check(scope, key, value) {
         Err(why) if stored != Some(value) => {
             let [key, value] = [key, value].map(truncate_for_remark);
@@ -99,7 +99,7 @@ pub(crate) fn check_value(
 
 /// Checks the deletion of a key. A key that RocketMQ knows may be absent, because tools repeat the
 /// deletion at each node. Any other absent key is probably misspelt.
-pub(crate) fn check_deletion(scope: Scope, key: &str, is_stored: bool) -> Result<(), Refusal> {
+pub(crate) fn check_deletion(scope: Scope, key: &str, is_stored: bool) -> Result<(), Failure> {
     if is_stored || attributes::is_known(scope, key) {
         return Ok(());
     }

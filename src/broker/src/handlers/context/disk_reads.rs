@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_limits::Quota;
 use quorumlog_runtime::env::WriterMode;
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -133,13 +133,13 @@ impl DiskReads {
     ///
     /// # Errors
     ///
-    /// Returns [`Refusal::Busy`] if too many reads are waiting, the client has disconnected, or the
+    /// Returns [`Failure::Busy`] if too many reads are waiting, the client has disconnected, or the
     /// blocking task fails.
     pub async fn run<T: Send + 'static>(
         &self,
         request: &Request,
         read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Failure> {
         let class = match Requester::of(request) {
             Requester::Writer(_) => ReadClass::Write,
             _ => ReadClass::Consumer,
@@ -152,7 +152,7 @@ impl DiskReads {
         &self,
         request: &Request,
         step: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Failure> {
         let class = match Requester::of(request) {
             Requester::Writer(_) => ReadClass::BackgroundQuery,
             _ => ReadClass::Query,
@@ -170,7 +170,7 @@ impl DiskReads {
         request: &Request,
         items: Vec<I>,
         read: impl Fn(I) -> Result<T, StoreError> + Send + Sync + 'static,
-    ) -> Result<Vec<T>, Refusal> {
+    ) -> Result<Vec<T>, Failure> {
         let read = Arc::new(read);
         let mut results = Vec::with_capacity(items.len());
         let mut left = VecDeque::from(items);
@@ -190,12 +190,12 @@ impl DiskReads {
         Ok(results)
     }
 
-    /// Runs a read that has no requester. Returns [`Refusal::Busy`] if the blocking task fails.
+    /// Runs a read that has no requester. Returns [`Failure::Busy`] if the blocking task fails.
     pub(super) async fn run_for_node<T: Send + 'static>(
         &self,
         class: ReadClass,
         read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Failure> {
         let running = self.running[&class].clone().acquire_owned().await;
         self.spawn(running, read).await
     }
@@ -205,7 +205,7 @@ impl DiskReads {
         class: ReadClass,
         request: &Request,
         read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Failure> {
         let _waits = self
             .waiting
             .acquire(request.caller.owner(), request.read_weight())?;
@@ -222,7 +222,7 @@ impl DiskReads {
             .as_ref()
             .is_some_and(|client| client.is_closed())
         {
-            return Err(Refusal::Busy("the client has disconnected".to_string()));
+            return Err(Failure::Busy("the client has disconnected".to_string()));
         }
         self.spawn((permit, share, running), read).await
     }
@@ -231,7 +231,7 @@ impl DiskReads {
         &self,
         permits: impl Send + 'static,
         read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Failure> {
         let work = move || {
             let done = read();
             // The thread owns the permits, because it keeps reading if the request is cancelled.
@@ -239,7 +239,7 @@ impl DiskReads {
             done
         };
         let done = self.mode.spawn_blocking(work).await;
-        done.map_err(|error| Refusal::Busy(error.to_string()))
+        done.map_err(|error| Failure::Busy(error.to_string()))
     }
 
     fn share_of(&self, class: ReadClass, requester: Requester) -> Share {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_store::{KeySearch, RunBuilder, Store, StoreError};
 use tokio::time::sleep;
 
@@ -20,7 +20,7 @@ pub(crate) async fn complete(
     node: &Context,
     request: Option<&Request>,
     mut search: KeySearch,
-) -> Result<Result<KeySearch, StoreError>, Refusal> {
+) -> Result<Result<KeySearch, StoreError>, Failure> {
     while !search.is_done() {
         let step = move |store: &Store| search.step(store).map(|()| search);
         let stepped = match request {

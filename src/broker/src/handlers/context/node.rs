@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
-use quorumlog_api::{Caller, Cause, REPLY_WITHIN, Refusal};
+use quorumlog_api::{Caller, Cause, Failure, REPLY_WITHIN};
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
 use quorumlog_limits::{Charge, Resource, ResponseMemory};
@@ -172,12 +172,12 @@ impl Context {
         self.routing.group.env().clock.wall_ms()
     }
 
-    /// Runs `work` on a blocking thread. Returns [`Refusal::Busy`] if the task panics or is
+    /// Runs `work` on a blocking thread. Returns [`Failure::Busy`] if the task panics or is
     /// cancelled. Timers use the same threads, so a search belongs in [`Context::query`].
     pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Failure> {
         let store = self.store.clone();
         self.disk_reads
             .run_for_node(ReadClass::Background, move || work(&store))
@@ -194,7 +194,7 @@ impl Context {
         &self,
         request: &Request,
         step: impl FnOnce(&Store) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Failure> {
         let store = self.store.clone();
         self.disk_reads.query(request, move || step(&store)).await
     }
@@ -203,7 +203,7 @@ impl Context {
     pub(crate) async fn background_query<T: Send + 'static>(
         &self,
         step: impl FnOnce(&Store) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Failure> {
         let store = self.store.clone();
         self.disk_reads
             .run_for_node(ReadClass::BackgroundQuery, move || step(&store))
@@ -224,7 +224,7 @@ impl Context {
         caller: &Caller,
         topic: &str,
         actions: Actions,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         self.routing
             .authorizer
             .check(caller, |grant| grant.message(topic, actions))
@@ -236,7 +236,7 @@ impl Context {
         caller: &Caller,
         record: &Record<'_>,
         actions: Actions,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         self.check_message(caller, record.real_topic(), actions)?;
         self.check_uncommitted(caller, record)
     }
@@ -247,7 +247,7 @@ impl Context {
         &self,
         caller: &Caller,
         record: &Record<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         let owner = record.properties().value(property::TRANSACTION_OWNER);
         let topics = [
             names::TRANSACTION_HALF_TOPIC,
@@ -264,7 +264,7 @@ impl Context {
 
     /// Returns the name of the caller's user, or `None` if the request needed no login. Fails if
     /// the login has ended.
-    pub(crate) fn user_name(&self, caller: &Caller) -> Result<Option<Arc<str>>, Refusal> {
+    pub(crate) fn user_name(&self, caller: &Caller) -> Result<Option<Arc<str>>, Failure> {
         let authorizer = &self.routing.authorizer;
         let name = authorizer.user(caller.login, |user| user.name.as_str().into());
         if name.is_none() && caller.login.id().is_some() {
@@ -276,7 +276,7 @@ impl Context {
 
     /// Returns the caller's address for an audit record, with its user if it has one. Fails if the
     /// login has ended.
-    pub(crate) fn audited_name(&self, caller: &Caller) -> Result<String, Refusal> {
+    pub(crate) fn audited_name(&self, caller: &Caller) -> Result<String, Failure> {
         let ip = caller.address.ip().to_canonical();
         Ok(match self.user_name(caller)? {
             Some(name) => format!("User:{name} at {ip}"),
@@ -292,7 +292,7 @@ impl Context {
         request: &Request,
         name: &str,
         amount: u64,
-    ) -> Result<Option<Charge>, Refusal> {
+    ) -> Result<Option<Charge>, Failure> {
         let quota = self.routing.limits.stored(resource);
         let charge = (amount > 0).then(|| quota.charge(request.caller.owner(), name, amount));
         Ok(charge.transpose()?)
@@ -303,10 +303,10 @@ impl Context {
     /// # Errors
     ///
     /// Fails if full disks refuse sends, and the copy does not fit into the headroom.
-    pub(crate) fn claim_space(&self, group: &str, copy: &Messages) -> Result<WriteKind, Refusal> {
+    pub(crate) fn claim_space(&self, group: &str, copy: &Messages) -> Result<WriteKind, Failure> {
         let full = match self.routing.check_space(WriteKind::Messages) {
             Ok(()) => return Ok(WriteKind::Messages),
-            Err(Refusal::WitnessFull) => return Err(Refusal::WitnessFull),
+            Err(Failure::WitnessFull) => return Err(Failure::WitnessFull),
             Err(full) => full,
         };
         self.routing.check_space(WriteKind::State)?;
@@ -331,7 +331,7 @@ impl Context {
         group: &str,
         topic: &str,
         queues: &[i32],
-    ) -> Result<Vec<Charge>, Refusal> {
+    ) -> Result<Vec<Charge>, Failure> {
         let mut charges = Vec::new();
         for (resource, amount) in self.store.offset_growth(group, topic, queues) {
             charges.extend(self.charge(resource, request, group, amount)?);
@@ -346,7 +346,7 @@ impl Context {
         request: &Request,
         memory: &mut ResponseMemory,
         bytes: usize,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         let queued_reads = &self.routing.limits.queued_reads;
         let _queued = queued_reads.acquire(request.caller.owner(), request.read_weight())?;
         request.wait_for(memory, bytes).await
@@ -358,11 +358,11 @@ impl Context {
         &self,
         request: &Request,
         commands: &[Command],
-    ) -> Result<Vec<Charge>, Refusal> {
+    ) -> Result<Vec<Charge>, Failure> {
         let mut charges = Vec::new();
         let mut charge = |resource, name: &str, exists: bool| {
             charges.extend(self.charge(resource, request, name, (!exists).into())?);
-            Ok::<_, Refusal>(())
+            Ok::<_, Failure>(())
         };
         let is_known = |topic: &str| {
             let belongs = names::group_of(topic).is_some_and(|group| self.store.has_group(group));
@@ -402,7 +402,7 @@ impl Context {
     }
 
     /// Returns the write of an admin request that may create topics, queues or groups.
-    pub(crate) fn creation(&self, request: &Request, command: Command) -> Result<Write, Refusal> {
+    pub(crate) fn creation(&self, request: &Request, command: Command) -> Result<Write, Failure> {
         let commands = std::slice::from_ref(&command);
         let mut charges = self.charge_creations(request, commands)?;
         charges.extend(queue_limit::charge(
@@ -418,7 +418,7 @@ impl Context {
 
     /// Returns a consumer group's settings, or the defaults if the group may be created
     /// automatically. Does not create the group.
-    pub(crate) fn group_or_new(&self, name: &str) -> Result<SubscriptionGroupConfig, Refusal> {
+    pub(crate) fn group_or_new(&self, name: &str) -> Result<SubscriptionGroupConfig, Failure> {
         if let Some(group) = self.store.group(name) {
             return Ok(group);
         }
@@ -445,7 +445,7 @@ impl Context {
 
     /// Creates a consumer group if it is missing and may be created automatically, unless the group
     /// was deleted after the client sent `request`.
-    pub(crate) async fn ensure_group(&self, group: &str, request: &Request) -> Result<(), Refusal> {
+    pub(crate) async fn ensure_group(&self, group: &str, request: &Request) -> Result<(), Failure> {
         if self.store.group(group).is_some() || !self.may_create_group(group) {
             return Ok(());
         }
@@ -455,7 +455,7 @@ impl Context {
             return Ok(());
         }
         let created = self.create_groups(&[group.to_string()], request).await;
-        created.map_err(|refusal| Refusal::Busy(refusal.to_string()))
+        created.map_err(|refusal| Failure::Busy(refusal.to_string()))
     }
 
     /// Creates the missing consumer groups and their missing retry topics. Fails immediately if no
@@ -464,7 +464,7 @@ impl Context {
         &self,
         groups: &[String],
         request: &Request,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         let mut commands = Vec::new();
         for group in groups {
             let config = self.store.group(group).unwrap_or_else(|| {
@@ -480,7 +480,7 @@ impl Context {
         }
         if !commands.is_empty() && self.routing.leadership().is_lost() {
             let why = "a consumer group cannot be created without a leader";
-            return Err(Refusal::NoQuorum(why.to_string()));
+            return Err(Failure::NoQuorum(why.to_string()));
         }
         let _counted = self.charge_creations(request, &commands)?;
         let deadline = request.deadline.min(request.arrived + REPLY_WITHIN);

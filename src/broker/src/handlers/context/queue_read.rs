@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_limits::ResponseMemory;
 use quorumlog_protocol::filter::Filter;
 use quorumlog_store::{Need, ReadLimits, ReadOutcome, ReadRequest, Store, Wait};
@@ -17,11 +17,11 @@ use crate::routing::request::Request;
 pub(crate) enum Unserved {
     /// There is no memory yet for a response of this size.
     NeedsBytes(usize),
-    Refused(Refusal),
+    Refused(Failure),
 }
 
-impl From<Refusal> for Unserved {
-    fn from(refusal: Refusal) -> Unserved {
+impl From<Failure> for Unserved {
+    fn from(refusal: Failure) -> Unserved {
         Unserved::Refused(refusal)
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_raft::WriteKind;
 use quorumlog_runtime::tasks::Tasks;
 use tokio::time::sleep;
@@ -15,7 +15,7 @@ use crate::routing::wait_for_change;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Processes one batch, and returns `true` if more may be due.
-type StepFn<F, C> = for<'a> fn(&'a Proposing<F>, &'a mut C) -> BoxFuture<'a, Result<bool, Refusal>>;
+type StepFn<F, C> = for<'a> fn(&'a Proposing<F>, &'a mut C) -> BoxFuture<'a, Result<bool, Failure>>;
 
 /// A repeated step of the feature `F`. `C` is a cache that successive steps share.
 pub(crate) struct Schedule<F, C = ()> {

@@ -3,7 +3,7 @@
 //! A node lists its features among the settings of its announcement, which version 1.0.0 stores
 //! without reading them. A node that returns to an older version announces itself again.
 
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, Failure};
 use quorumlog_raft::NodeId;
 use quorumlog_store::NodeInfo;
 
@@ -50,7 +50,7 @@ pub(crate) fn nodes_without(node: &Context, feature: Capability) -> Vec<String> 
 }
 
 /// Checks that the latest announcement of each data node lists `feature`.
-pub(crate) fn require(node: &Context, feature: Capability) -> Result<(), Refusal> {
+pub(crate) fn require(node: &Context, feature: Capability) -> Result<(), Failure> {
     let names = nodes_without(node, feature);
     if names.is_empty() {
         return Ok(());

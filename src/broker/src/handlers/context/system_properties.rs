@@ -7,7 +7,7 @@
 //! Setting such a property uses up space that was already counted. Every later copy of an accepted
 //! message thus passes the same check, including a copy that a consumer sends to its retry topic.
 
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, Failure};
 use quorumlog_protocol::message::{PROPERTIES_BYTES_MAX, Properties, TOPIC_BYTES_MAX, property};
 use quorumlog_protocol::names::{GROUP_CHARS_MAX, REGION, TOPIC_CHARS_MAX};
 
@@ -76,7 +76,7 @@ pub(crate) fn missing_feature(name: &str) -> Option<&'static str> {
 
 /// Rejects a message that requests a missing feature, through its `sysFlag` or through the property
 /// named `unsupported`. Storing the message would silently ignore the request.
-pub(crate) fn check_supported(unsupported: Option<&str>, sys_flag: i32) -> Result<(), Refusal> {
+pub(crate) fn check_supported(unsupported: Option<&str>, sys_flag: i32) -> Result<(), Failure> {
     let remark = match unsupported.and_then(|name| Some((name, missing_feature(name)?))) {
         Some((name, feature)) => format!("{feature} are not supported: remove the property {name}"),
         None if sys_flag & SYS_FLAG_INNER_BATCH != 0 => {
@@ -88,7 +88,7 @@ pub(crate) fn check_supported(unsupported: Option<&str>, sys_flag: i32) -> Resul
 }
 
 /// Checks that the properties to store leave room for those that the message can gain later.
-pub(crate) fn check_reserve(properties: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn check_reserve(properties: &[u8]) -> Result<(), Failure> {
     if properties.len() + RESERVED_BYTES < PROPERTIES_BYTES_MAX {
         return Ok(());
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
+use quorumlog_api::{Cause, ClientResponse, Failure, Listener, Outcome, RequestKind, RouteRequest};
 use quorumlog_config::live::Values;
 use quorumlog_protocol::body::{RegisteredTopics, cluster_info, topic_list, with_bare_ids};
 use quorumlog_protocol::codes::{request as code, response};
@@ -122,17 +122,17 @@ fn success() -> Reply {
 
 /// Returns the reply if it is final. Otherwise the router first asks the leader and the other
 /// nodes, and uses this reply only if this node turns out to be the leader.
-pub(super) fn final_if<R: Into<ClientResponse>>(is_final: bool, reply: R) -> Result<R, Refusal> {
+pub(super) fn final_if<R: Into<ClientResponse>>(is_final: bool, reply: R) -> Result<R, Failure> {
     if is_final {
         Ok(reply)
     } else {
-        Err(Refusal::NotHere(Box::new(Ok(reply.into()))))
+        Err(Failure::NotHere(Box::new(Ok(reply.into()))))
     }
 }
 
 /// Closes the connection instead of returning a retryable error. Clients move to the next name
 /// server when a connection closes, but ask the same name server again after an error.
-fn fail_over<N>(_: &N, request: &Request, refusal: Refusal) -> Option<Outcome> {
+fn fail_over<N>(_: &N, request: &Request, refusal: Failure) -> Option<Outcome> {
     match &request.channel {
         Some(client)
             if refusal.is_retryable() && request.caller.listener == Listener::NameServer =>
@@ -144,12 +144,12 @@ fn fail_over<N>(_: &N, request: &Request, refusal: Refusal) -> Option<Outcome> {
     }
 }
 
-fn check_warm(server: &impl NameServer) -> Result<(), Refusal> {
+fn check_warm(server: &impl NameServer) -> Result<(), Failure> {
     let why = "this name server has just started, and brokers are still registering";
     server
         .is_warm()
         .then_some(())
-        .ok_or_else(|| Refusal::NoQuorum(why.to_string()))
+        .ok_or_else(|| Failure::NoQuorum(why.to_string()))
 }
 
 /// A missing route is never final, because this node may lag behind the leader. A client that gets
@@ -166,7 +166,7 @@ fn topic_route(server: &impl NameServer, request: &RouteRequest) -> Outcome {
     Err(Cause::TopicNotFound.refusal(remark).not_here())
 }
 
-fn cluster_table(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+fn cluster_table(server: &impl NameServer, request: &Request) -> Result<Reply, Failure> {
     let allows_partial = request.frame().header.ext.text(ALLOWS_PARTIAL).is_some();
     if !allows_partial {
         check_warm(server)?;
@@ -198,18 +198,18 @@ fn cluster_table(server: &impl NameServer, request: &Request) -> Result<Reply, R
     final_if(is_final, reply)
 }
 
-fn all_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
+fn all_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Failure> {
     topics(server, None)
 }
 
-fn topics_of_cluster(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+fn topics_of_cluster(server: &impl NameServer, request: &Request) -> Result<Reply, Failure> {
     topics(
         server,
         Some(request.frame().header.ext.required("cluster")?),
     )
 }
 
-fn topics(server: &impl NameServer, cluster: Option<&str>) -> Result<Reply, Refusal> {
+fn topics(server: &impl NameServer, cluster: Option<&str>) -> Result<Reply, Failure> {
     check_warm(server)?;
     // A group always has its system topics, so without them this node has no data yet.
     let is_final =
@@ -222,7 +222,7 @@ fn topics(server: &impl NameServer, cluster: Option<&str>) -> Result<Reply, Refu
 
 /// Lists the cluster names and the broker names. Tools ask `brokerAddr` for the other system
 /// topics.
-fn system_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
+fn system_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Failure> {
     let mut brokers = server.brokers();
     brokers.retain(|broker| group_of(&broker.name) == broker.name);
     let topics = BTreeSet::from_iter(
@@ -237,7 +237,7 @@ fn system_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal
     Ok(success().with_body(body.to_string()))
 }
 
-fn config(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
+fn config(server: &impl NameServer, _: &Request) -> Result<Reply, Failure> {
     let port = server.port();
     Ok(success().with_body(format!("listenPort={port}\norderMessageEnable=false\n")))
 }
@@ -247,7 +247,7 @@ fn config(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
 ///
 /// Tools send this request after they have deleted the topic at each listed master. It fails if
 /// they have missed a group, because the topic would return with that group.
-fn delete_topic(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+fn delete_topic(server: &impl NameServer, request: &Request) -> Result<Reply, Failure> {
     let ext = &request.frame().header.ext;
     let cluster = ext.text("clusterName").filter(|name| !name.is_empty());
     server
@@ -271,7 +271,7 @@ fn delete_topic(server: &impl NameServer, request: &Request) -> Result<Reply, Re
 
 /// Removes or restores a broker's write permission. The local group stores the change in its log
 /// as `brokerPermission`. For a remote broker, only the routes of a standalone name server change.
-fn set_permission(server: &impl NameServer, request: &Request) -> Result<Prepared, Refusal> {
+fn set_permission(server: &impl NameServer, request: &Request) -> Result<Prepared, Failure> {
     let name = request.frame().header.ext.required("brokerName")?;
     let read_only = request.frame().header.code == code::WIPE_WRITE_PERM_OF_BROKER;
     let Some(node) = server.local_group() else {
@@ -317,7 +317,7 @@ fn permission_set(request: &Request, topic_count: usize) -> Reply {
 }
 
 /// Decodes an optional extension field that contains JSON.
-fn json_field<T: DeserializeOwned>(request: &Request, name: &str) -> Result<Option<T>, Refusal> {
+fn json_field<T: DeserializeOwned>(request: &Request, name: &str) -> Result<Option<T>, Failure> {
     let invalid = || Cause::Malformed.refusal(format!("the field {name} is invalid or too long"));
     match request.frame().header.ext.text(name) {
         None => Ok(None),
@@ -326,7 +326,7 @@ fn json_field<T: DeserializeOwned>(request: &Request, name: &str) -> Result<Opti
     }
 }
 
-fn registrant(request: &Request) -> Result<Registrant, Refusal> {
+fn registrant(request: &Request) -> Result<Registrant, Failure> {
     let ext = &request.frame().header.ext;
     let text = |name| ext.required(name).map(str::to_string);
     Ok(Registrant {
@@ -347,8 +347,8 @@ fn registrant(request: &Request) -> Result<Registrant, Refusal> {
     })
 }
 
-fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
-    let reject = |why: String| Refusal::from((response::SYSTEM_ERROR, why));
+fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Failure> {
+    let reject = |why: String| Failure::from((response::SYSTEM_ERROR, why));
     // The routes would lead the test clients to a real group.
     let host = server.local_group();
     if host.is_some_and(|node| node.routing.group.is_rehearsal()) {
@@ -401,7 +401,7 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
     }
 }
 
-fn unregister(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+fn unregister(server: &impl NameServer, request: &Request) -> Result<Reply, Failure> {
     let text = |name| request.frame().header.ext.text(name).unwrap_or_default();
     server
         .registry()
@@ -409,7 +409,7 @@ fn unregister(server: &impl NameServer, request: &Request) -> Result<Reply, Refu
     Ok(success())
 }
 
-fn heartbeat(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+fn heartbeat(server: &impl NameServer, request: &Request) -> Result<Reply, Failure> {
     if let Some(client) = &request.channel {
         server.registry().heartbeat(client.id(), Instant::now());
     }
@@ -418,7 +418,7 @@ fn heartbeat(server: &impl NameServer, request: &Request) -> Result<Reply, Refus
 
 /// Always reports a changed data version, which makes the broker send a full registration.
 /// The body has the registered term, from which a replaced master learns of its successor.
-fn data_version(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+fn data_version(server: &impl NameServer, request: &Request) -> Result<Reply, Failure> {
     let text = |name| request.frame().header.ext.text(name).unwrap_or_default();
     let term = server
         .registry()

@@ -2,7 +2,7 @@
 //!
 //! The entries are stored in the local group's log, so all nodes return the same values.
 
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
 use quorumlog_store::Command;
@@ -20,7 +20,7 @@ const KEY_VALUE_BYTES_MAX: usize = 16 * 1024;
 const KEY_VALUES_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Prepares the write that stores an entry (`PUT_KV_CONFIG`) or deletes it (`DELETE_KV_CONFIG`).
-pub(super) fn set(node: &Context, request: &Request) -> Result<Prepared, Refusal> {
+pub(super) fn set(node: &Context, request: &Request) -> Result<Prepared, Failure> {
     let ext = &request.frame().header.ext;
     let text = |name| ext.required(name).map(str::to_string);
     let (namespace, key) = (text("namespace")?, text("key")?);
@@ -54,7 +54,7 @@ pub(super) fn set(node: &Context, request: &Request) -> Result<Prepared, Refusal
 }
 
 /// Returns the value of one key in the name server's key-value table.
-pub(super) fn get(node: &Context, request: &Request) -> Result<Reply, Refusal> {
+pub(super) fn get(node: &Context, request: &Request) -> Result<Reply, Failure> {
     let ext = &request.frame().header.ext;
     let (namespace, key) = (ext.required("namespace")?, ext.required("key")?);
     let value = node
@@ -67,7 +67,7 @@ pub(super) fn get(node: &Context, request: &Request) -> Result<Reply, Refusal> {
 }
 
 /// Returns all key-value entries of a namespace.
-pub(super) fn list(node: &Context, request: &Request) -> Result<Reply, Refusal> {
+pub(super) fn list(node: &Context, request: &Request) -> Result<Reply, Failure> {
     let namespace = request.frame().header.ext.required("namespace")?;
     let table = node
         .store

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
 use quorumlog_api::{
-    Cause, ClientResponse, GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse, Outcome,
-    RecallRequest, Refusal,
+    Cause, ClientResponse, Failure, GroupLayout, GrpcAddresses, LayoutRequest, LayoutResponse,
+    Outcome, RecallRequest,
 };
-use quorumlog_client::{ClientError, Request as Remote};
+use quorumlog_client::{ClientError, RawRequest};
 use quorumlog_protocol::body::RouteBroker;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::names::QUEUES_MAX;
@@ -88,7 +88,7 @@ async fn remote_layouts(
     node: &Naming,
     request: &Request,
     topic: &str,
-) -> Result<Vec<GroupLayout>, Refusal> {
+) -> Result<Vec<GroupLayout>, Failure> {
     if let Some((at, layouts)) = node.remote_layouts.lock().get(topic)
         && at.elapsed() < CACHE_TIME
     {
@@ -117,8 +117,8 @@ async fn remote_layouts(
     Ok(layouts)
 }
 
-fn no_name_server() -> Refusal {
-    Refusal::Unavailable("no name server in namesrvAddr has responded".to_string())
+fn no_name_server() -> Failure {
+    Failure::Unavailable("no name server in namesrvAddr has responded".to_string())
 }
 
 async fn addresses_of(node: &Naming, group: &RouteBroker) -> GrpcAddresses {
@@ -137,7 +137,7 @@ async fn addresses_of(node: &Naming, group: &RouteBroker) -> GrpcAddresses {
 
 /// Asks all nodes of a group for its gRPC addresses, and returns the first answer.
 async fn query_addresses(node: &Naming, group: &RouteBroker) -> Option<GrpcAddresses> {
-    let query = Remote::new(code::GET_BROKER_CLUSTER_INFO)
+    let query = RawRequest::new(code::GET_BROKER_CLUSTER_INFO)
         .with(ALLOWS_PARTIAL, true)
         .with(GRPC_ADDRESSES, true);
     let ask = async |address: &String| -> Result<GrpcAddresses, ClientError> {
@@ -168,12 +168,12 @@ async fn query_addresses(node: &Naming, group: &RouteBroker) -> Option<GrpcAddre
 ///
 /// # Errors
 ///
-/// Returns [`Refusal::Unknown`] if the group does not respond, or the group's own error.
+/// Returns [`Failure::Unknown`] if the group does not respond, or the group's own error.
 pub(crate) async fn relay_recall(
     node: &Naming,
     name: &str,
     recall: &RecallRequest,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     let others = other_groups(node, &recall.topic)
         .await
         .ok_or_else(no_name_server)?;
@@ -182,10 +182,10 @@ pub(crate) async fn relay_recall(
             format!("recall_handle names the broker {name}, which is not in the topic's route");
         return Err(Cause::IllegalOperation.refusal(remark));
     };
-    let request = Remote::new(code::RECALL_MESSAGE)
+    let request = RawRequest::new(code::RECALL_MESSAGE)
         .with("topic", &recall.topic)
         .with("recallHandle", &recall.handle);
-    let mut outcome = Err(Refusal::Unavailable(format!(
+    let mut outcome = Err(Failure::Unavailable(format!(
         "no node of {name} is reachable"
     )));
     for address in group.addresses.values() {
@@ -203,9 +203,9 @@ pub(crate) async fn relay_recall(
                     response::RPC_TIME_OUT
                     | response::SLAVE_NOT_AVAILABLE
                     | response::FLUSH_SLAVE_TIMEOUT,
-                ) => Refusal::Unknown(format!("{name}: {error}")),
+                ) => Failure::Unknown(format!("{name}: {error}")),
                 Some(response::SYSTEM_BUSY | response::SYSTEM_ERROR) => {
-                    Refusal::Unavailable(format!("{name}: {error}"))
+                    Failure::Unavailable(format!("{name}: {error}"))
                 }
                 Some(_) => Cause::IllegalOperation.refusal(format!("{name}: {error}")),
             });

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorumlog_client::{ClientError, ClusterInfo, Request};
+use quorumlog_client::{ClientError, ClusterInfo, RawRequest};
 use quorumlog_protocol::codes::request as code;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -84,7 +84,7 @@ fn awaited(name: &str, own: &Groups, tables: &[Option<Table>]) -> Option<Groups>
 }
 
 async fn table_at(node: &Naming, server: &str) -> Result<Table, ClientError> {
-    let request = Request::new(code::GET_BROKER_CLUSTER_INFO)
+    let request = RawRequest::new(code::GET_BROKER_CLUSTER_INFO)
         .with(ALLOWS_PARTIAL, true)
         .with(LOCAL_GROUP, true);
     let reply = connector(node)

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_protocol::message::{Record, property};
 use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_raft::WriteKind;
@@ -105,7 +105,7 @@ fn name_hash(topic: &str, key: &str) -> u128 {
 async fn process_batch(
     node: &Proposing<Pending>,
     deferred: &mut Deferred,
-) -> Result<bool, Refusal> {
+) -> Result<bool, Failure> {
     if node.store.pending_timers() == 0 || !node.routing.accepts(WriteKind::State) {
         deferred.clear();
         return Ok(false);
@@ -164,7 +164,7 @@ async fn recall_matches(
     node: &Pending,
     cancellation: &Record<'_>,
     deferred: &mut Deferred,
-) -> Result<Vec<Write>, Refusal> {
+) -> Result<Vec<Write>, Failure> {
     let (topic, key) = (cancellation.real_topic(), named_key(cancellation));
     let target = Identity::of_cancellation(cancellation);
     let is_match = move |record: &Record<'_>| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_limits::Resource;
 use quorumlog_protocol::message::{Properties, property};
 use quorumlog_protocol::names::{TRANSACTION_HALF_TOPIC, is_pending_topic};
@@ -48,12 +48,12 @@ impl Drop for InFlight {
 ///
 /// # Errors
 ///
-/// Returns [`Refusal::Busy`] if a limit is reached.
+/// Returns [`Failure::Busy`] if a limit is reached.
 pub(crate) fn admit(
     node: &Pending,
     request: &Request,
     messages: &Messages,
-) -> Result<Vec<Guard>, Refusal> {
+) -> Result<Vec<Guard>, Failure> {
     if !is_pending_topic(&messages.topic) {
         return Ok(Vec::new());
     }
@@ -103,12 +103,12 @@ pub(crate) fn set_disk_limit(node: &Pending, log_bytes: u64, available_bytes: u6
 
 /// Checks the size of a client's pending messages of one kind, and of all pending messages,
 /// against `limit`.
-fn check_bytes(of_kind: u64, of_all: u64, limit: u64) -> Result<(), Refusal> {
+fn check_bytes(of_kind: u64, of_all: u64, limit: u64) -> Result<(), Failure> {
     let free = limit.saturating_sub(of_all);
     if of_kind < free.saturating_mul(BYTES_PER_FREE_BYTE) {
         return Ok(());
     }
-    Err(Refusal::Busy(format!(
+    Err(Failure::Busy(format!(
         "too many pending messages: this client has {of_kind} bytes of this kind (delayed, timer \
          or half) and all clients have {of_all}, with a limit of {limit}. Retry after some are \
          delivered, or enlarge fileReservedBytes or the disks"
@@ -116,7 +116,7 @@ fn check_bytes(of_kind: u64, of_all: u64, limit: u64) -> Result<(), Refusal> {
 }
 
 /// Checks the number of open transactions of one producer group, given that of all groups.
-fn check_open(of_group: usize, of_all: usize) -> Result<(), Refusal> {
+fn check_open(of_group: usize, of_all: usize) -> Result<(), Failure> {
     let share = match of_all {
         ..OPEN_CROWDED => OPEN_OF_GROUP_MAX,
         _ => OPEN_MAX
@@ -126,7 +126,7 @@ fn check_open(of_group: usize, of_all: usize) -> Result<(), Refusal> {
     if of_group < share {
         return Ok(());
     }
-    Err(Refusal::Busy(format!(
+    Err(Failure::Busy(format!(
         "too many open transactions: this producer group has {of_group}, and its share is {share} \
          while all groups have {of_all}. Commit them or roll them back, or see `quorumlog \
          transaction list`"

@@ -13,7 +13,7 @@ mod sizes;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_protocol::message::Record;
 use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
@@ -65,7 +65,7 @@ impl Planner {
         &mut self,
         node: &Context,
         candidates: Candidates,
-    ) -> Result<Option<Position>, Refusal> {
+    ) -> Result<Option<Position>, Failure> {
         if sabotage::on(Sabotage::PendingNotCopied) {
             // Fault injection: the log grows for as long as its oldest message is pending.
             return Ok(None);
@@ -143,7 +143,7 @@ pub(crate) fn segments_to_copy(candidates: &Candidates, pending: &[u64], budget:
 pub(crate) async fn copy_before(
     node: &Proposing<impl Feature>,
     before: Position,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     loop {
         let (mut copies, host) = (Vec::new(), node.address());
         for pending in node.store.pending_queues(PIPELINE.messages_max) {

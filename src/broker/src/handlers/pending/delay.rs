@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, Failure};
 use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::message::{Record, property, split_records};
 use quorumlog_protocol::names::SCHEDULE_TOPIC;
@@ -45,7 +45,7 @@ pub(super) const SCHEDULE: Schedule<Pending, Vec<Option<Next>>> = Schedule {
 async fn deliver_levels(
     node: &Proposing<Pending>,
     levels: &mut Vec<Option<Next>>,
-) -> Result<bool, Refusal> {
+) -> Result<bool, Failure> {
     levels.resize(node.delay_queues() as usize, None);
     let progress = |index: usize| node.store.delay_progress(index as u32 + 1);
     let starts: Vec<i64> = (0..levels.len()).map(progress).collect();
@@ -92,7 +92,7 @@ async fn deliver_level(
     index: usize,
     from: i64,
     next: &mut Option<Next>,
-) -> Result<Option<i64>, Refusal> {
+) -> Result<Option<i64>, Failure> {
     let queue = index as i32;
     let Some((_, end)) = node.store.queue_bounds(SCHEDULE_TOPIC, queue) else {
         return Ok(None);
@@ -122,7 +122,7 @@ async fn deliver_level(
     Ok(rest.filter(|offset| *offset < end))
 }
 
-async fn read(node: &Pending, queue: i32, from: i64) -> Result<Option<Bytes>, Refusal> {
+async fn read(node: &Pending, queue: i32, from: i64) -> Result<Option<Bytes>, Failure> {
     let host = node.address();
     let read = node.blocking(move |store| {
         store.read(SCHEDULE_TOPIC, queue, from, PIPELINE, &Filter::All, host)

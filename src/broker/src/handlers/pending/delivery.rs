@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_api::{REPLY_WITHIN, Refusal};
+use quorumlog_api::{Failure, REPLY_WITHIN};
 use quorumlog_protocol::message::{Properties, Record, property, push_property};
 use quorumlog_protocol::names;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
@@ -160,7 +160,7 @@ pub fn when_due(node: &Context, message: &Bytes) -> Write {
 pub async fn deliver(
     node: &Proposing<impl Feature>,
     deliveries: Vec<Write>,
-) -> Result<usize, Refusal> {
+) -> Result<usize, Failure> {
     deliver_by(node, deliveries, Instant::now() + REPLY_WITHIN).await
 }
 
@@ -169,12 +169,12 @@ pub async fn deliver_by(
     node: &Proposing<impl Feature>,
     deliveries: Vec<Write>,
     deadline: Instant,
-) -> Result<usize, Refusal> {
+) -> Result<usize, Failure> {
     count_applied(propose(node, deliveries, deadline)).await
 }
 
 /// The future outcomes of proposed deliveries.
-type Outcomes = Vec<oneshot::Receiver<Result<Written, Refusal>>>;
+type Outcomes = Vec<oneshot::Receiver<Result<Written, Failure>>>;
 
 fn propose(node: &Proposing<impl Feature>, deliveries: Vec<Write>, deadline: Instant) -> Outcomes {
     let mut outcomes = Vec::new();
@@ -198,12 +198,12 @@ fn propose(node: &Proposing<impl Feature>, deliveries: Vec<Write>, deadline: Ins
     outcomes
 }
 
-async fn count_applied(outcomes: Outcomes) -> Result<usize, Refusal> {
+async fn count_applied(outcomes: Outcomes) -> Result<usize, Failure> {
     let mut applied = 0;
     for outcome in outcomes {
         let written = outcome
             .await
-            .map_err(|_| Refusal::Unknown("this node is stopping".to_string()))??;
+            .map_err(|_| Failure::Unknown("this node is stopping".to_string()))??;
         applied += usize::from(matches!(
             written.outcome,
             WriteOutcome::Stored { .. } | WriteOutcome::Command(CommandOutcome::Done)
@@ -256,7 +256,7 @@ impl Drain<'_> {
     /// # Errors
     ///
     /// Returns the first error of an earlier batch.
-    pub async fn wait_for_room(&mut self) -> Result<(), Refusal> {
+    pub async fn wait_for_room(&mut self) -> Result<(), Failure> {
         // A batch is built without a pause, so other tasks must run between two batches.
         tokio::task::yield_now().await;
         while !self.batches.is_empty() && self.is_full() {
@@ -290,7 +290,7 @@ impl Drain<'_> {
         });
     }
 
-    async fn complete_oldest(&mut self) -> Result<(), Refusal> {
+    async fn complete_oldest(&mut self) -> Result<(), Failure> {
         let mut batch = self.batches.pop_front().expect("a batch is in flight");
         let count = batch.outcomes.len();
         let applied = count_applied(std::mem::take(&mut batch.outcomes)).await;
@@ -306,7 +306,7 @@ impl Drain<'_> {
     /// # Errors
     ///
     /// Returns the first error of a batch.
-    pub async fn finish(mut self) -> Result<(), Refusal> {
+    pub async fn finish(mut self) -> Result<(), Failure> {
         while !self.batches.is_empty() {
             self.complete_oldest().await?;
         }
@@ -325,7 +325,7 @@ pub async fn read(
     node: &Context,
     topic: &'static str,
     offsets: Vec<i64>,
-) -> Result<Vec<Bytes>, Refusal> {
+) -> Result<Vec<Bytes>, Failure> {
     let host = node.address();
     let read = node.blocking(move |store| -> Result<_, StoreError> {
         store.messages_at_offsets(topic, 0, &offsets, PIPELINE.bytes_max, host)
@@ -334,7 +334,7 @@ pub async fn read(
 }
 
 /// Runs a search for pending messages, and returns the matches.
-pub async fn find(node: &Context, search: KeySearch) -> Result<Vec<Bytes>, Refusal> {
+pub async fn find(node: &Context, search: KeySearch) -> Result<Vec<Bytes>, Failure> {
     let search = key_search::complete(node, None, search).await?;
     search
         .and_then(|search| search.messages())

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use quorumlog_api::{
-    AckStatus, Cause, ClientResponse, Outcome, RecallRequest, RecallResponse, Refusal,
+    AckStatus, Cause, ClientResponse, Failure, Outcome, RecallRequest, RecallResponse,
 };
 use quorumlog_protocol::message::Record;
 use quorumlog_protocol::names::TIMER_TOPIC;
@@ -46,7 +46,7 @@ pub(super) const SCHEDULE: Schedule<Pending, Unprocessed> = Schedule {
 async fn deliver_due(
     node: &Proposing<Pending>,
     cancellations: &mut Unprocessed,
-) -> Result<bool, Refusal> {
+) -> Result<bool, Failure> {
     if node.store.pending_timers() == 0 {
         return Ok(false);
     }
@@ -91,7 +91,7 @@ async fn prepare(
     node: &Pending,
     cancellations: &mut Unprocessed,
     messages: &[Bytes],
-) -> Result<Vec<Write>, Refusal> {
+) -> Result<Vec<Write>, Failure> {
     let actions = cancellations.decide(node, messages).await?;
     let mut writes = Vec::new();
     for (message, action) in messages.iter().zip(actions) {
@@ -119,35 +119,35 @@ fn discard(timer: &Record<'_>) -> Write {
     }
 }
 
-fn failed(cause: Cause, why: &str) -> Refusal {
+fn failed(cause: Cause, why: &str) -> Failure {
     cause.refusal(format!("recall failed, {why}"))
 }
 
-fn too_late() -> Refusal {
+fn too_late() -> Failure {
     failed(
         Cause::IllegalOperation,
         "the message has already been delivered or recalled",
     )
 }
 
-fn foreign_handle() -> Refusal {
+fn foreign_handle() -> Failure {
     let why = "recallHandle does not refer to a timer message of this topic and broker";
     failed(Cause::IllegalOperation, why)
 }
 
-fn concurrent_change() -> Refusal {
-    Refusal::Busy(
+fn concurrent_change() -> Failure {
+    Failure::Busy(
         "the message was concurrently delivered, recalled or moved: retry the recall".to_string(),
     )
 }
 
-fn handle_of(request: &RecallRequest) -> Result<RecallHandle, Refusal> {
+fn handle_of(request: &RecallRequest) -> Result<RecallHandle, Failure> {
     let handle = RecallHandle::decode(&request.handle);
     handle.ok_or_else(|| failed(Cause::IllegalOperation, "recallHandle is invalid"))
 }
 
 /// Validates a recall, and prepares its log entry if the timer message is still pending.
-async fn recall(node: &Pending, _: &Request, request: &RecallRequest) -> Result<Prepared, Refusal> {
+async fn recall(node: &Pending, _: &Request, request: &RecallRequest) -> Result<Prepared, Failure> {
     if !node.live().timers.recall {
         let why = "operation is forbidden: set recallMessageEnable=true on all nodes";
         return Err(failed(Cause::Forbidden, why));
@@ -196,7 +196,7 @@ async fn recall(node: &Pending, _: &Request, request: &RecallRequest) -> Result<
 }
 
 /// Reads the timer message at the offset in `handle`, if the offset exists.
-async fn original(node: &Pending, handle: &RecallHandle) -> Result<Option<Bytes>, Refusal> {
+async fn original(node: &Pending, handle: &RecallHandle) -> Result<Option<Bytes>, Failure> {
     let mut found = delivery::read(node, TIMER_TOPIC, vec![handle.offset]).await?;
     let is_foreign = found.first().is_some_and(|message| {
         let record = Record::stored(message);
@@ -210,7 +210,7 @@ async fn original(node: &Pending, handle: &RecallHandle) -> Result<Option<Bytes>
 }
 
 /// Returns the pending copy of a timer message that retention has moved.
-async fn moved(node: &Pending, handle: &RecallHandle) -> Result<Option<Bytes>, Refusal> {
+async fn moved(node: &Pending, handle: &RecallHandle) -> Result<Option<Bytes>, Failure> {
     let offset = handle.offset;
     let is_copy = move |record: &Record<'_>| copy_forward::first_offset(record) == Some(offset);
     let search = KeySearch::pending(&handle.topic, &handle.unique_key, is_copy, node.address());

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorumlog_api::{ClientChannel, REPLY_WITHIN, Refusal, ServerCommand};
+use quorumlog_api::{ClientChannel, Failure, REPLY_WITHIN, ServerCommand};
 use quorumlog_config::TransactionConfig;
 use quorumlog_limits::Pacer;
 use quorumlog_protocol::access::Actions;
@@ -81,7 +81,7 @@ pub(super) const SCHEDULE: Schedule<Pending> = Schedule {
 
 /// Processes at most one batch of each producer group, so that no group delays the others for long.
 /// Returns `true` if more transactions may be due.
-async fn step(node: &Proposing<Pending>) -> Result<bool, Refusal> {
+async fn step(node: &Proposing<Pending>) -> Result<bool, Failure> {
     node.routing.clock.becomes_known().await;
     if node.store.open_transactions(TransactionScope::All) == 0
         || node.routing.leadership().is_lost()
@@ -122,7 +122,7 @@ async fn abandon_due(
     node: &Proposing<Pending>,
     keys: &TransactionConfig,
     now_ms: i64,
-) -> Result<bool, Refusal> {
+) -> Result<bool, Failure> {
     // After an outage, producers first need time to reconnect.
     let is_stable = !node.routing.group.changed_within(PRODUCER_RECONNECT_GRACE);
     // A deleted topic or group may still have a producer, possibly at a follower. Its checks
@@ -237,7 +237,7 @@ fn due_with_producer(
 
 /// Records a check of the leading transactions in the log, and then sends the checks that this node
 /// won. Returns their number.
-async fn check(node: &Pending, mut halves: Vec<Half>) -> Result<usize, Refusal> {
+async fn check(node: &Pending, mut halves: Vec<Half>) -> Result<usize, Failure> {
     // An earlier batch may have left a producer backlogged.
     halves.retain(|half| has_producer(node, half));
     let found = transactions::read(node, halves).await?;

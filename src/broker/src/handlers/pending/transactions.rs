@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use quorumlog_api::{
-    Caller, Cause, ClientResponse, EndTransactionRequest, HalfMessageRef, Outcome, Refusal,
+    Caller, Cause, ClientResponse, EndTransactionRequest, Failure, HalfMessageRef, Outcome,
 };
 use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::message::{Record, SYS_FLAG_COMMIT, property, push_property};
@@ -43,7 +43,7 @@ async fn end(
     node: &Context,
     Request { caller, .. }: &Request,
     request: &EndTransactionRequest,
-) -> Result<Prepared, Refusal> {
+) -> Result<Prepared, Failure> {
     let (resolution, named) = match request {
         EndTransactionRequest::Commit(named) => (Resolution::Commit, named),
         EndTransactionRequest::Rollback(named) => (Resolution::Rollback, named),
@@ -77,7 +77,7 @@ async fn end(
 }
 
 /// Records the outcome "unknown" if it answers a check, because it shows the producer's progress.
-fn undecided(node: &Context, caller: &Caller, named: &HalfMessageRef) -> Result<Prepared, Refusal> {
+fn undecided(node: &Context, caller: &Caller, named: &HalfMessageRef) -> Result<Prepared, Failure> {
     if let Some(half) = node.store.half(named.offset)
         && node
             .store
@@ -97,7 +97,7 @@ fn check_owner(
     caller: &Caller,
     topic: &str,
     owner: Option<&str>,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     node.check_message(caller, topic, Actions::PUB)?;
     match (owner, node.user_name(caller)?) {
         (Some(owner), Some(user)) if *owner != *user => Err(Cause::Denied.refusal(
@@ -109,7 +109,7 @@ fn check_owner(
 }
 
 /// Checks that a request has the position and the producer group of the half message at its offset.
-fn check_identity(named: &HalfMessageRef, position: i64, group: &str) -> Result<(), Refusal> {
+fn check_identity(named: &HalfMessageRef, position: i64, group: &str) -> Result<(), Failure> {
     if named.position != position {
         Err(wrong("commitLogOffset or tranStateTableOffset"))
     } else if named.producer_group != group {
@@ -119,7 +119,7 @@ fn check_identity(named: &HalfMessageRef, position: i64, group: &str) -> Result<
     }
 }
 
-fn wrong(field: &str) -> Refusal {
+fn wrong(field: &str) -> Failure {
     let remark = format!("Find prepared transaction message failed: {field} is wrong");
     Cause::MessageNotFound.refusal(remark)
 }
@@ -132,7 +132,7 @@ fn ended(node: &Pending, request: &Request, outcome: WriteOutcome) -> Outcome {
     };
     match outcome {
         WriteOutcome::Command(CommandOutcome::Done) => Ok(ClientResponse::Done),
-        WriteOutcome::NoSuchTopic | WriteOutcome::NoSuchQueue => Err(Refusal::Busy(
+        WriteOutcome::NoSuchTopic | WriteOutcome::NoSuchQueue => Err(Failure::Busy(
             "the message's topic changed concurrently, so the transaction stays open".to_string(),
         )),
         // Fault injection: the request that loses a race is refused although it agrees.
@@ -165,14 +165,14 @@ fn verdict(wanted: Resolution, ending: Option<Ending>) -> Outcome {
     Err(Cause::IllegalOperation.refusal(format!("the transaction {remark}")))
 }
 
-fn no_longer_known() -> Refusal {
+fn no_longer_known() -> Failure {
     let why = "the transaction has ended, and its outcome is no longer known: query the message \
                by its id";
-    Refusal::Unknown(why.to_string())
+    Failure::Unknown(why.to_string())
 }
 
 /// Reads the half messages of the leading transactions, up to the byte limit of one batch.
-pub(crate) async fn read(node: &Context, halves: Vec<Half>) -> Result<Vec<(Half, Bytes)>, Refusal> {
+pub(crate) async fn read(node: &Context, halves: Vec<Half>) -> Result<Vec<(Half, Bytes)>, Failure> {
     let offsets = halves.iter().map(|half| half.offset).collect();
     let messages = delivery::read(node, TRANSACTION_HALF_TOPIC, offsets).await?;
     Ok(halves.into_iter().zip(messages).collect())
@@ -185,7 +185,7 @@ pub(crate) async fn resolve(
     halves: Vec<Half>,
     resolution: Resolution,
     deadline: Instant,
-) -> Result<usize, Refusal> {
+) -> Result<usize, Failure> {
     let found = read(node, halves).await?;
     let writes = found
         .iter()

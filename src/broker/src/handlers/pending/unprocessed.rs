@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_protocol::message::Record;
 use quorumlog_protocol::names::TIMER_TOPIC;
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -95,7 +95,7 @@ impl Unprocessed {
         &mut self,
         node: &Pending,
         messages: &[Bytes],
-    ) -> Result<Vec<TimerAction>, Refusal> {
+    ) -> Result<Vec<TimerAction>, Failure> {
         let mut batch = Batch::new(
             messages
                 .iter()
@@ -139,7 +139,7 @@ impl Unprocessed {
         node: &Pending,
         mut missing: &[DueTimer],
         batch: &mut Batch,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         let host = node.address();
         let mut count = PIPELINE.messages_max;
         while let Some(first) = missing.first() {

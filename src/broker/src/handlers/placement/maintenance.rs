@@ -1,6 +1,6 @@
 //! The request that begins or ends the maintenance of a node.
 
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, Failure};
 use quorumlog_config::node_id;
 use quorumlog_store::{Command, PlacementChange};
 
@@ -11,7 +11,7 @@ use crate::routing::request::Request;
 pub(super) const ENDPOINTS: &[Endpoint<Placing>] =
     &[admin!(SET_MAINTENANCE => write prepare, Admin(update_cluster))];
 
-fn prepare(node: &Placing, request: &Request) -> Result<Prepared, Refusal> {
+fn prepare(node: &Placing, request: &Request) -> Result<Prepared, Failure> {
     let ext = &request.frame().header.ext;
     let invalid = |why: &'static str| Err(Cause::InvalidParameter.refusal(why));
     let (Some(id), Ok(Some(begins))) = (ext.text("node").and_then(node_id), ext.bool("begins"))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorumlog_api::{REPLY_WITHIN, Refusal};
+use quorumlog_api::{Failure, REPLY_WITHIN};
 use quorumlog_client::status::placement::{self, Candidate, Conflict, Obstacle};
 use quorumlog_client::status::{Member, NodeReport};
 use quorumlog_config::{PREFERRED_LEADER, node_id};
@@ -38,7 +38,7 @@ pub(super) struct Observations {
     able_since: BTreeMap<(NodeId, i64), Instant>,
 }
 
-async fn step(node: &Proposing<Placing>, seen: &mut Observations) -> Result<bool, Refusal> {
+async fn step(node: &Proposing<Placing>, seen: &mut Observations) -> Result<bool, Failure> {
     settle(node).await?;
     let (group, maintenance) = (&node.routing.group, node.store.nodes_in_maintenance());
     let voters = group.view().borrow().voters.clone();
@@ -63,7 +63,7 @@ async fn step(node: &Proposing<Placing>, seen: &mut Observations) -> Result<bool
 }
 
 /// Ends this leader's back-off once it has proved stable, so that its next restart costs no wait.
-async fn settle(node: &Proposing<Placing>) -> Result<(), Refusal> {
+async fn settle(node: &Proposing<Placing>) -> Result<(), Failure> {
     let (id, led_since) = (node.id(), node.routing.group.view().borrow().led_since);
     if led_since.elapsed() >= SETTLED_AFTER
         && node
@@ -148,7 +148,7 @@ fn publish(node: &Placing, preferred: &[NodeId], obstacle: Option<String>) {
 ///
 /// The record of the back-off also tests the successor's disk. A successor that does not store it
 /// within the shortest election timeout would not store its vote in time either.
-async fn hand_over(node: &Proposing<Placing>, to: NodeId) -> Result<(), Refusal> {
+async fn hand_over(node: &Proposing<Placing>, to: NodeId) -> Result<(), Failure> {
     let (group, record) = (
         &node.routing.group,
         Command::Place(to, PlacementChange::Transfer),

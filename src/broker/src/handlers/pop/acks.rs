@@ -3,7 +3,7 @@
 
 use quorumlog_api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ChangeInvisibleResponse,
-    ClientRequest, ClientResponse, MessageReceipt, Outcome, QueueAck, Refusal,
+    ClientRequest, ClientResponse, Failure, MessageReceipt, Outcome, QueueAck,
 };
 use quorumlog_protocol::names;
 use quorumlog_store::format::pop::Receipt;
@@ -22,7 +22,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Pops>] = &[
     client!(ChangeInvisible => write change_invisible_time, State, finish),
 ];
 
-fn acknowledge(node: &Pops, request: &Request, ack: &AckRequest) -> Result<Prepared, Refusal> {
+fn acknowledge(node: &Pops, request: &Request, ack: &AckRequest) -> Result<Prepared, Failure> {
     Ok(Command::Acknowledge(vec![receipt_of(node, request, ack)?]).into())
 }
 
@@ -31,7 +31,7 @@ fn acknowledge_batch(
     node: &Pops,
     request: &Request,
     batch: &BatchAckRequest,
-) -> Result<Prepared, Refusal> {
+) -> Result<Prepared, Failure> {
     let receipts: Vec<_> = batch.0.iter().cloned().map(queue_receipt).collect();
     let mut refusal =
         Cause::InvalidReceipt.refusal("the batch of acknowledgements (acks) is empty");
@@ -48,7 +48,7 @@ fn change_invisible_time(
     node: &Pops,
     request: &Request,
     change: &ChangeInvisibleRequest,
-) -> Result<Prepared, Refusal> {
+) -> Result<Prepared, Failure> {
     let command = Command::ChangeInvisibleTime {
         receipt: receipt_of(node, request, &change.message)?,
         until_ms: node.log_time_ms() + invisible_ms(change.invisible_ms)?,
@@ -57,7 +57,7 @@ fn change_invisible_time(
     Ok(command.into())
 }
 
-fn receipt_of(node: &Pops, request: &Request, ack: &AckRequest) -> Result<Receipt, Refusal> {
+fn receipt_of(node: &Pops, request: &Request, ack: &AckRequest) -> Result<Receipt, Failure> {
     let mut receipt = Receipt {
         group: ack.group.clone(),
         topic: ack.topic.clone(),
@@ -70,13 +70,13 @@ fn receipt_of(node: &Pops, request: &Request, ack: &AckRequest) -> Result<Receip
     Ok(receipt)
 }
 
-pub(super) fn decoded_receipt(ack: &AckRequest) -> Result<MessageReceipt, Refusal> {
+pub(super) fn decoded_receipt(ack: &AckRequest) -> Result<MessageReceipt, Failure> {
     ack.receipt
         .clone()
         .map_err(|reason| Cause::Malformed.refusal(reason))
 }
 
-fn check(node: &Pops, request: &Request, receipt: &Receipt) -> Result<(), Refusal> {
+fn check(node: &Pops, request: &Request, receipt: &Receipt) -> Result<(), Failure> {
     let (name, queue) = (truncate_for_remark(&receipt.topic), receipt.queue);
     let Some(topic) = node.store.topic(&receipt.topic) else {
         return Err(Cause::TopicNotFound.refusal(names::missing_topic_remark(name)));

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_protocol::message::{Record, property};
 use quorumlog_protocol::names;
 use quorumlog_raft::WriteKind;
@@ -45,7 +45,7 @@ pub(super) const SCHEDULE: Schedule<Pops> = Schedule {
 type Move<'a> = (&'a Bytes, String);
 
 /// Returns whether any message has moved. A queue that cannot be read does not stop the rest.
-async fn round(node: &Proposing<Pops>) -> Result<bool, Refusal> {
+async fn round(node: &Proposing<Pops>) -> Result<bool, Failure> {
     let (mut has_moved, mut failed) = (false, None);
     let since = node.routing.applied_point().position;
     for left in node.store.unread_pull_retries(MESSAGES_MAX) {
@@ -73,7 +73,7 @@ async fn move_retries(
     node: &Proposing<Pops>,
     left: &DueRetries,
     since: u64,
-) -> Result<bool, Refusal> {
+) -> Result<bool, Failure> {
     let messages = read(node, left).await?.unwrap_or_default();
     let moves: Vec<Move<'_>> = messages
         .iter()
@@ -114,7 +114,7 @@ fn commit(left: &DueRetries, offset: i64, since: u64) -> Write {
 
 /// Stores a first offset, or follows a pending reset as a pull would, and returns whether that has
 /// succeeded. A pending reset ignores commits, so each round would copy the same retries.
-async fn take_over(node: &Proposing<Pops>, left: &DueRetries, since: u64) -> Result<bool, Refusal> {
+async fn take_over(node: &Proposing<Pops>, left: &DueRetries, since: u64) -> Result<bool, Failure> {
     let reset = node
         .store
         .pending_reset(&left.group, &left.topic, left.queue)
@@ -164,7 +164,7 @@ async fn requeue(
     node: &Proposing<Pops>,
     left: &DueRetries,
     moves: &[Move<'_>],
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     let write_of = |(message, topic): &Move<'_>| {
         let from = Requeue {
             group: left.group.clone(),
@@ -184,7 +184,7 @@ async fn copy_to_first_queue(
     left: &DueRetries,
     moves: &[Move<'_>],
     since: u64,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     let write_of = |(message, _): &Move<'_>| Change::Messages(copy(node, message, &left.topic));
     let copies = moves.iter().map(write_of).map(Write::from).collect();
     if delivery::deliver(node, copies).await? < moves.len() {

@@ -17,8 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::poll;
 use quorumlog_api::{
-    ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome, PeekRequest,
-    PeekResponse, PopRequest, PopSource, REPLY_WITHIN, Refusal,
+    ClientRequest, ClientResponse, Failure, NotificationRequest, NotificationResponse, Outcome,
+    PeekRequest, PeekResponse, PopRequest, PopSource, REPLY_WITHIN,
 };
 use quorumlog_limits::{Resource, ResponseMemory};
 use quorumlog_protocol::filter::Filter;
@@ -160,7 +160,7 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
             Ok(popped) => popped,
             // An error pauses the client for 3 s. The empty response is true only if no copy of
             // this pop can have taken messages.
-            Err(Refusal::NotLeader { .. })
+            Err(Failure::NotLeader { .. })
                 if request.forwarded_id.is_none_or(|id| id.repeats == 0) =>
             {
                 break;
@@ -206,7 +206,7 @@ fn source_of(node: &Pops, args: &PopRequest) -> PopSource {
     }
 }
 
-fn filter_of(node: &Pops, args: &PopRequest) -> Result<Filter, Refusal> {
+fn filter_of(node: &Pops, args: &PopRequest) -> Result<Filter, Failure> {
     if args.expression.is_empty() {
         return Ok(Filter::All);
     }
@@ -221,7 +221,7 @@ async fn propose_pop(
     pop: &Pop,
     selections: Vec<PopSelection>,
     messages: Vec<Bytes>,
-) -> Result<Vec<PoppedMessage>, Refusal> {
+) -> Result<Vec<PoppedMessage>, Failure> {
     let command = match request.forwarded_id {
         Some(id) => Command::ForwardedPop(id, pop.clone(), selections),
         None => Command::Pop(pop.clone(), selections),
@@ -231,7 +231,7 @@ async fn propose_pop(
     let outcome = node.proposer.command(begun + REPLY_WITHIN, &command).await;
     let CommandOutcome::Popped(retries) = outcome.map_err(diagnose)? else {
         let why = "the forwarding node no longer awaits this pop";
-        return Err(diagnose(Refusal::Busy(why.into())));
+        return Err(diagnose(Failure::Busy(why.into())));
     };
     assert_eq!(
         retries.len(),
@@ -314,7 +314,7 @@ fn queues_of(
     node: &Pops,
     request: &Request,
     source: &PopSource,
-) -> Result<(Range<i32>, SubscriptionGroupConfig, TopicConfig), Refusal> {
+) -> Result<(Range<i32>, SubscriptionGroupConfig, TopicConfig), Failure> {
     let group = node.store.group(&source.group);
     let topic = node.store.topic(&source.topic);
     let (group, topic) = check_access(&source.group, &source.topic, group, topic)?;
@@ -333,7 +333,7 @@ impl<'a> Plan<'a> {
         node: &'a Pops,
         request: &'a Request,
         source: &'a PopSource,
-    ) -> Result<Plan<'a>, Refusal> {
+    ) -> Result<Plan<'a>, Failure> {
         node.ensure_group(&source.group, request).await?;
         Plan::new(node, request, source)
     }
@@ -343,7 +343,7 @@ impl<'a> Plan<'a> {
         node: &'a Pops,
         request: &'a Request,
         source: &'a PopSource,
-    ) -> Result<Plan<'a>, Refusal> {
+    ) -> Result<Plan<'a>, Failure> {
         let (queues, group, topic) = queues_of(node, request, source)?;
         Ok(Plan {
             node,
@@ -477,7 +477,7 @@ impl<'a> Plan<'a> {
         &self,
         proposer: &Proposer,
         start_at_first: bool,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, Failure> {
         let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
         // `EnsureOffsets` would move these offsets to the end of their queues.
         for repair in offsets::repairs(store, group, topic) {
@@ -553,7 +553,7 @@ impl<'a> Plan<'a> {
         limits: ReadLimits,
         invisible_ms: i64,
         memory: &mut ResponseMemory,
-    ) -> Result<Option<ClientResponse>, Refusal> {
+    ) -> Result<Option<ClientResponse>, Failure> {
         let Plan { node, .. } = self;
         let mut pop = self.pop_now(invisible_ms);
         let found = pop.all_queues().find_map(|queue| {
@@ -746,7 +746,7 @@ impl<'a> Plan<'a> {
         queue: PopQueue,
         mut offsets: Vec<i64>,
         limits: ReadLimits,
-    ) -> Result<Vec<Bytes>, Refusal> {
+    ) -> Result<Vec<Bytes>, Failure> {
         offsets.truncate(limits.messages_max);
         let (store, host) = (self.node.store.clone(), self.node.address());
         let (topic, queue) = self.locate(queue);

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorumlog_api::{Caller, ClientResponse, REPLY_WITHIN, Refusal, ReleaseRequest, RenewRequest};
+use quorumlog_api::{Caller, ClientResponse, Failure, REPLY_WITHIN, ReleaseRequest, RenewRequest};
 use quorumlog_raft::WriteKind;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::Command;
@@ -43,7 +43,7 @@ pub(super) fn holder_of(client_id: &str) -> u64 {
 }
 
 /// Proposes the renewal of the messages that are still in flight. Usually there are none.
-fn renew(node: &Pops, _: &Request, request: &RenewRequest) -> Result<Prepared, Refusal> {
+fn renew(node: &Pops, _: &Request, request: &RenewRequest) -> Result<Prepared, Failure> {
     let mut receipts = Vec::from_iter(request.messages.iter().cloned().map(queue_receipt));
     receipts.retain(|receipt| {
         let find = |offset: &i64| {
@@ -59,7 +59,7 @@ fn renew(node: &Pops, _: &Request, request: &RenewRequest) -> Result<Prepared, R
     Ok(Command::Renew { receipts, until_ms }.into())
 }
 
-fn release(node: &Pops, _: &Request, request: &ReleaseRequest) -> Result<Prepared, Refusal> {
+fn release(node: &Pops, _: &Request, request: &ReleaseRequest) -> Result<Prepared, Failure> {
     let holder = holder_of(&request.client_id);
     if !node.store.is_holder(&request.group, holder) {
         return Ok(ClientResponse::Done.into());

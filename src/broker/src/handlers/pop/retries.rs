@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_api::{
-    AckRequest, Cause, ClientResponse, DeadLetterRequest, Outcome, REPLY_WITHIN, Refusal,
+    AckRequest, Cause, ClientResponse, DeadLetterRequest, Failure, Outcome, REPLY_WITHIN,
 };
 use quorumlog_protocol::message::{Record, offset_message_id, property, push_property};
 use quorumlog_protocol::names;
@@ -91,7 +91,7 @@ fn warn_about_full_groups(node: &Pops) -> bool {
 
 /// Requeues some due messages of every queue, and then proposes the trim that waited for them.
 /// Returns `true` if more messages may be due. A queue that cannot be read does not stop the rest.
-async fn round(node: &Proposing<Pops>) -> Result<bool, Refusal> {
+async fn round(node: &Proposing<Pops>) -> Result<bool, Failure> {
     let has_space = node.routing.accepts(WriteKind::Messages);
     let has_headroom = node.routing.accepts(WriteKind::State);
     if has_space {
@@ -140,7 +140,7 @@ fn is_evicted(delivery: Option<InFlight>) -> bool {
 }
 
 /// Reads a prefix of the due messages of a queue. Returns `None` if their segment no longer exists.
-pub(super) async fn read(node: &Pops, due: &DueRetries) -> Result<Option<Vec<Bytes>>, Refusal> {
+pub(super) async fn read(node: &Pops, due: &DueRetries) -> Result<Option<Vec<Bytes>>, Failure> {
     let (topic, queue, host) = (due.topic.clone(), due.queue, node.address());
     let offsets: Vec<_> = due.messages.iter().map(|(offset, _)| *offset).collect();
     let read = node.blocking(move |store| {
@@ -156,7 +156,7 @@ pub(super) async fn read(node: &Pops, due: &DueRetries) -> Result<Option<Vec<Byt
 
 /// Ends the delivery of the first due message, whose segment no longer exists. This happens only if
 /// a master purged the segment and then lost the end of its log, including the copy and the trim.
-async fn discard_purged(node: &Proposing<Pops>, due: &DueRetries) -> Result<(), Refusal> {
+async fn discard_purged(node: &Proposing<Pops>, due: &DueRetries) -> Result<(), Failure> {
     let Some(&(offset, Some(delivery))) = due.messages.first() else {
         return Ok(());
     };
@@ -180,7 +180,7 @@ async fn dead_letter(
     node: &Pops,
     _: &Request,
     DeadLetterRequest(popped): &DeadLetterRequest,
-) -> Result<Prepared, Refusal> {
+) -> Result<Prepared, Failure> {
     let receipt = decoded_receipt(popped)?;
     let dlq = names::dlq_topic(&popped.group);
     let existing = node.store.topic(&dlq);
@@ -215,7 +215,7 @@ async fn dead_letter(
 }
 
 /// Claims the disk space for the copy that `write` stores, unless a trim has planned that space.
-fn with_space(node: &Pops, group: &str, mut write: Write) -> Result<Write, Refusal> {
+fn with_space(node: &Pops, group: &str, mut write: Write) -> Result<Write, Failure> {
     if let Change::Requeue(_, copy) | Change::Messages(copy) = &write.change
         && write.kind == WriteKind::Messages
     {
@@ -227,7 +227,7 @@ fn with_space(node: &Pops, group: &str, mut write: Write) -> Result<Write, Refus
 /// Copies a message whose delivery has already ended to the dead-letter topic, unless it is there.
 /// A later delivery of the message continues. A refusal would block an orderly Java consumer, which
 /// repeats the request until it succeeds.
-async fn late_dead_letter(node: &Pops, popped: &AckRequest) -> Result<Prepared, Refusal> {
+async fn late_dead_letter(node: &Pops, popped: &AckRequest) -> Result<Prepared, Failure> {
     let (group, topic, queue) = (popped.group.clone(), popped.topic.clone(), popped.queue);
     let (min, _) = node.store.queue_bounds(&topic, queue).unwrap_or_default();
     let end = node.store.pop_offset(&group, &topic, queue).unwrap_or(min);
@@ -261,7 +261,7 @@ async fn late_dead_letter(node: &Pops, popped: &AckRequest) -> Result<Prepared, 
 }
 
 /// Returns whether a query finds a dead letter of `record`. A failed query costs a duplicate.
-async fn has_copy(node: &Pops, group: &str, record: &Record<'_>) -> Result<bool, Refusal> {
+async fn has_copy(node: &Pops, group: &str, record: &Record<'_>) -> Result<bool, Failure> {
     let key = record.properties().hot().unique_key;
     let query = KeyQuery {
         topic: Some(names::dlq_topic(group)),
@@ -288,8 +288,8 @@ fn dead_lettered(_: &Pops, _: &Request, outcome: WriteOutcome) -> Outcome {
     }
 }
 
-fn not_requeued() -> Refusal {
-    Refusal::Busy("the message or its dead-letter topic changed concurrently: retry".to_string())
+fn not_requeued() -> Failure {
+    Failure::Busy("the message or its dead-letter topic changed concurrently: retry".to_string())
 }
 
 /// Requeue operations that are proposed together.
@@ -314,7 +314,7 @@ impl Batch {
         self.writes.len() - before
     }
 
-    async fn propose(self, node: &Proposing<Pops>) -> Result<(), Refusal> {
+    async fn propose(self, node: &Proposing<Pops>) -> Result<(), Failure> {
         delivery::deliver(node, self.writes).await.map(drop)
     }
 }

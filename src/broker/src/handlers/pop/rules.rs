@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use quorumlog_api::{Cause, ClientResponse, PopResponse, Refusal};
+use quorumlog_api::{Cause, ClientResponse, Failure, PopResponse};
 use quorumlog_protocol::message::{Record, set_reconsume_times};
 use quorumlog_protocol::names::{self, RETRY_TOPIC_CHARS_MAX};
 use quorumlog_store::ReadLimits;
@@ -24,7 +24,7 @@ pub(crate) struct PoppedMessage {
     pub retries: i32,
 }
 
-pub(crate) fn limits(requested: i32) -> Result<ReadLimits, Refusal> {
+pub(crate) fn limits(requested: i32) -> Result<ReadLimits, Failure> {
     match usize::try_from(requested) {
         Ok(messages_max @ 1..=POP_MESSAGES_MAX) => Ok(ReadLimits {
             messages_max,
@@ -36,7 +36,7 @@ pub(crate) fn limits(requested: i32) -> Result<ReadLimits, Refusal> {
     }
 }
 
-pub(crate) fn invisible_ms(requested: i64) -> Result<i64, Refusal> {
+pub(crate) fn invisible_ms(requested: i64) -> Result<i64, Failure> {
     match requested {
         0..=INVISIBLE_MAX_MS => Ok(requested),
         _ => Err(Cause::InvalidParameter.refusal(format!(
@@ -46,7 +46,7 @@ pub(crate) fn invisible_ms(requested: i64) -> Result<i64, Refusal> {
 }
 
 /// Returns the POP retry topic of a group and topic, or rejects a topic that cannot have one.
-pub(crate) fn retry_topic(group: &str, topic: &str) -> Result<String, Refusal> {
+pub(crate) fn retry_topic(group: &str, topic: &str) -> Result<String, Failure> {
     let retry_topic = names::pop_retry_topic(group, topic);
     let remark = if names::is_retry_topic(topic) {
         format!("the retry topic {topic} cannot be popped: pop the original topic, or pull it")

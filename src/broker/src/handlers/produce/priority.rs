@@ -3,7 +3,7 @@
 //! The queues of a priority topic are its levels, as in RocketMQ's `SendMessageProcessor`.
 //! `pop::priority` delivers the highest level first.
 
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, Failure};
 use quorumlog_protocol::message::{BatchItem, Properties, property};
 use quorumlog_protocol::names;
 use quorumlog_store::TopicConfig;
@@ -16,7 +16,7 @@ use crate::handlers::context::errors::truncate_for_remark;
 /// # Errors
 ///
 /// Fails if the priority is invalid, or would have no effect in `topic`.
-pub(super) fn level(priority: Option<&str>, topic: &TopicConfig) -> Result<Option<i32>, Refusal> {
+pub(super) fn level(priority: Option<&str>, topic: &TopicConfig) -> Result<Option<i32>, Failure> {
     // A consumer keeps all properties when it sends a failed message to its retry topic.
     let Some(text) = priority.filter(|_| names::group_of(&topic.name).is_none()) else {
         return Ok(None);
@@ -46,7 +46,7 @@ pub(super) fn level(priority: Option<&str>, topic: &TopicConfig) -> Result<Optio
 pub(super) fn level_of_batch(
     items: &[BatchItem<'_>],
     topic: &TopicConfig,
-) -> Result<Option<i32>, Refusal> {
+) -> Result<Option<i32>, Failure> {
     let of =
         |item: &BatchItem<'_>| level(Properties(item.properties).value(property::PRIORITY), topic);
     let mut levels = items.iter().map(of).collect::<Result<Vec<_>, _>>()?;

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use quorumlog_api::{
-    AckStatus, Cause, ClientResponse, Outcome, REPLY_WITHIN, Refusal, SendRequest, SendResponse,
+    AckStatus, Cause, ClientResponse, Failure, Outcome, REPLY_WITHIN, SendRequest, SendResponse,
 };
 use quorumlog_protocol::message::{
     BatchItem, NewRecord, Properties, SYS_FLAG_TRANSACTION_MASK, property, push_property,
@@ -65,7 +65,7 @@ pub(crate) fn admit(
     request: &Request,
     mut ensure: Vec<Command>,
     messages: Messages,
-) -> Result<Write, Refusal> {
+) -> Result<Write, Failure> {
     ensure_pending_topic(node, &messages, &mut ensure);
     let mut guards = Vec::new();
     // An earlier copy of a retry may be committed, and has then been counted.
@@ -89,7 +89,7 @@ pub(crate) fn admit(
     })
 }
 
-fn prepare(node: &Produce, request: &Request, send: &SendRequest) -> Result<Prepared, Refusal> {
+fn prepare(node: &Produce, request: &Request, send: &SendRequest) -> Result<Prepared, Failure> {
     let found = rules::scan(send.properties.as_bytes());
     let target = target(node, send, &found, request)?;
     check_supported(found.unsupported, send.sys_flag)?;
@@ -113,7 +113,7 @@ fn target<'a>(
     send: &'a SendRequest,
     found: &Scanned<'_>,
     request: &Request,
-) -> Result<Target<'a>, Refusal> {
+) -> Result<Target<'a>, Failure> {
     rules::check_topic(&send.topic)?;
     let mut ensure = Vec::new();
     let group = group_of_retry(node, send, &mut ensure)?;
@@ -176,7 +176,7 @@ fn group_of_retry(
     node: &Produce,
     send: &SendRequest,
     ensure: &mut Vec<Command>,
-) -> Result<Option<SubscriptionGroupConfig>, Refusal> {
+) -> Result<Option<SubscriptionGroupConfig>, Failure> {
     if !names::is_retry_topic(&send.topic) {
         return Ok(None);
     }
@@ -203,7 +203,7 @@ pub(crate) fn ensure_dlq(
     dlq
 }
 
-fn illegal_queue(requested: i32, topic: &TopicConfig, request: &Request) -> Refusal {
+fn illegal_queue(requested: i32, topic: &TopicConfig, request: &Request) -> Failure {
     let remark = format!(
         "request queueId[{requested}] is illegal, TopicConfig [topicName={}, readQueueNums={}, \
          writeQueueNums={}, perm={}] Producer: {}",
@@ -222,7 +222,7 @@ fn single(
     found: &Scanned<'_>,
     request: &Request,
     target: &Target<'_>,
-) -> Result<Messages, Refusal> {
+) -> Result<Messages, Failure> {
     let body = &send.body;
     let mut common = common(node, send, request);
     let generated = || Cow::Owned(generated_key(send, request));
@@ -282,7 +282,7 @@ fn batch(
     found: &Scanned<'_>,
     request: &Request,
     target: &Target<'_>,
-) -> Result<Messages, Refusal> {
+) -> Result<Messages, Failure> {
     let body = &send.body;
     let max = node.config.message_bytes_max;
     rules::check_not_held(found, send.sys_flag)?;

@@ -2,7 +2,7 @@
 //! group's retry topic, or to the dead-letter topic once its retries are exhausted.
 
 use bytes::Bytes;
-use quorumlog_api::{Cause, ClientResponse, Outcome, Refusal, SendBackRequest};
+use quorumlog_api::{Cause, ClientResponse, Failure, Outcome, SendBackRequest};
 use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::message::{Properties, Record, offset_message_id, property, push_property};
 use quorumlog_protocol::names;
@@ -59,7 +59,7 @@ async fn prepare(
     node: &Produce,
     request: &Request,
     back: &SendBackRequest,
-) -> Result<Prepared, Refusal> {
+) -> Result<Prepared, Failure> {
     let group = node.group_or_new(&back.group)?;
     if group.retry_queues == 0 {
         // The group has no retry queues, so the message counts as consumed.
@@ -111,7 +111,7 @@ async fn prepare(
     }))
 }
 
-async fn look_up(node: &Produce, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
+async fn look_up(node: &Produce, request: &Request, offset: i64) -> Result<Bytes, Failure> {
     let (store, host) = (node.store.clone(), node.address());
     let read = node.disk_reads.run(request, move || {
         let position = u64::try_from(offset).ok()?;

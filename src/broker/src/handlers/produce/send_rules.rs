@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use memchr::memmem::Finder;
-use quorumlog_api::{Cause, Refusal, SendRequest, TypedSend};
+use quorumlog_api::{Cause, Failure, SendRequest, TypedSend};
 use quorumlog_config::{Config, TimerConfig};
 use quorumlog_protocol::message::{
     BatchItem, NewRecord, PROPERTIES_BYTES_MAX, Properties, SYS_FLAG_PREPARED, SYS_FLAG_ROLLBACK,
@@ -32,7 +32,7 @@ const VERSION_WITH_MAX_RECONSUME: i32 = 121;
 const QUEUES_MAX: u32 = 1024;
 
 /// Checks that the topic name is valid and that clients may send to the topic.
-pub(crate) fn check_topic(topic: &str) -> Result<(), Refusal> {
+pub(crate) fn check_topic(topic: &str) -> Result<(), Failure> {
     if let Err(problem) = names::check_topic(topic) {
         return Err(Cause::InvalidParameter.refusal(problem.to_string()));
     }
@@ -56,7 +56,7 @@ pub(crate) fn topic_to_create(
     template: Option<&TopicConfig>,
     group: Option<&SubscriptionGroupConfig>,
     auto_create: bool,
-) -> Result<TopicConfig, Refusal> {
+) -> Result<TopicConfig, Failure> {
     // No admin request could delete such a topic.
     if names::has_system_prefix(&send.topic) {
         return Err(Cause::InvalidParameter.refusal(names::system_topic_remark(&send.topic)));
@@ -115,7 +115,7 @@ pub(crate) fn typed_queue(
     has_priority: bool,
     topic: &TopicConfig,
     config: &Config,
-) -> Result<i32, Refusal> {
+) -> Result<i32, Failure> {
     if topic.perm & config.permission & PERM_WRITE == 0 {
         let remark = format!(
             "topic {} has no writable queue: check perm and brokerPermission",
@@ -229,7 +229,7 @@ pub(crate) fn scan(properties: &[u8]) -> Scanned<'_> {
 pub(crate) fn delay_level(
     delay: Option<&str>,
     levels: &[Duration],
-) -> Result<Option<u32>, Refusal> {
+) -> Result<Option<u32>, Failure> {
     let Some(text) = delay else { return Ok(None) };
     let level: i64 = text.trim().parse().map_err(|_| {
         let remark = format!("the property DELAY must be a number, but is {text:?}");
@@ -262,7 +262,7 @@ pub(crate) fn hold<'a>(
     config: &Config,
     arrived_ms: i64,
     now_ms: i64,
-) -> Result<Option<Hold<'a>>, Refusal> {
+) -> Result<Option<Hold<'a>>, Failure> {
     let illegal = |remark: &str| Err(Cause::IllegalMessage.refusal(remark));
     let properties = Properties(send.properties.as_bytes());
     if send.sys_flag & SYS_FLAG_TRANSACTION_MASK == SYS_FLAG_ROLLBACK {
@@ -315,7 +315,7 @@ fn timer(
     keys: &TimerConfig,
     arrived_ms: i64,
     now_ms: i64,
-) -> Result<Option<Hold<'static>>, Refusal> {
+) -> Result<Option<Hold<'static>>, Failure> {
     let names = [
         property::TIMER_DELAY_SEC,
         property::TIMER_DELAY_MS,
@@ -359,7 +359,7 @@ fn timer(
 pub(crate) fn check_cancellation(
     found: &Scanned<'_>,
     hold: Option<Hold<'_>>,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     match (found.cancels, hold) {
         (None, _) => Ok(()),
         (Some(key), Some(Hold::Timer { .. })) if !key.is_empty() => Ok(()),
@@ -371,7 +371,7 @@ pub(crate) fn check_cancellation(
 }
 
 /// Rejects transactional and timer messages in a batch, which would deliver them immediately.
-pub(crate) fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Refusal> {
+pub(crate) fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Failure> {
     if !is_half(found, sys_flag) && !found.timer && found.cancels.is_none() {
         return Ok(());
     }
@@ -381,7 +381,7 @@ pub(crate) fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), R
 }
 
 /// Checks a body against `max` bytes (`maxMessageSize`).
-pub(crate) fn check_body(body: &[u8], max: usize) -> Result<(), Refusal> {
+pub(crate) fn check_body(body: &[u8], max: usize) -> Result<(), Failure> {
     let remark = match body.len() {
         0 => "the message is illegal: its body is empty".to_string(),
         len if len > max => {
@@ -393,7 +393,7 @@ pub(crate) fn check_body(body: &[u8], max: usize) -> Result<(), Refusal> {
 }
 
 /// Checks the length of a properties string, either as received or as it will be stored.
-pub(crate) fn check_properties(properties: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn check_properties(properties: &[u8]) -> Result<(), Failure> {
     if properties.len() <= PROPERTIES_BYTES_MAX {
         return Ok(());
     }
@@ -419,7 +419,7 @@ pub(crate) fn check_batch(
     items: &[BatchItem<'_>],
     max: usize,
     levels: &[Duration],
-) -> Result<ScannedBatch, Refusal> {
+) -> Result<ScannedBatch, Failure> {
     if names::is_retry_topic(topic) {
         let remark = format!("batch request does not support retry group {topic}");
         return Err(Cause::IllegalMessage.refusal(remark));
@@ -450,7 +450,7 @@ pub(crate) fn check_batch(
 }
 
 /// Rejects a delay level on a batch or on one of its messages.
-pub(crate) fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(), Refusal> {
+pub(crate) fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(), Failure> {
     if delay_level(found.delay, levels)?.is_none() {
         return Ok(());
     }
@@ -461,7 +461,7 @@ pub(crate) fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Res
 /// Checks the size of a batch in the log. Record headers can make it much larger than the request.
 pub(crate) fn check_stored_bytes<'a>(
     records: impl ExactSizeIterator<Item = NewRecord<'a>>,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     let count = records.len();
     let of = |record: NewRecord<'_>| record.encoded_len() + RECORD_PREFIX_BYTES;
     let bytes: usize = records.map(of).sum();

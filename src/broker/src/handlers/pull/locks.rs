@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_api::{Cause, ClientResponse, LockRequest, Outcome, Refusal, UnlockRequest};
+use quorumlog_api::{Cause, ClientResponse, Failure, LockRequest, Outcome, UnlockRequest};
 use quorumlog_limits::Resource;
 use quorumlog_protocol::body::{LockBatch, MessageQueue};
 use quorumlog_store::format::command::QueueId;
@@ -23,7 +23,7 @@ fn lock(
     node: &Pulls,
     request: &Request,
     LockRequest(batch): &LockRequest,
-) -> Result<Prepared, Refusal> {
+) -> Result<Prepared, Failure> {
     check_client_id(batch)?;
     let (group, client) = (&batch.consumer_group, &batch.client_id);
     let mut queues = lockable(node, batch);
@@ -65,7 +65,7 @@ fn unlock(
     node: &Pulls,
     _: &Request,
     UnlockRequest(batch): &UnlockRequest,
-) -> Result<Prepared, Refusal> {
+) -> Result<Prepared, Failure> {
     check_client_id(batch)?;
     let queues = lockable(node, batch);
     if queues.is_empty() {
@@ -80,7 +80,7 @@ fn unlock(
 }
 
 /// Checks the length of the client id, which every node stores in the lock of every queue.
-fn check_client_id(batch: &LockBatch) -> Result<(), Refusal> {
+fn check_client_id(batch: &LockBatch) -> Result<(), Failure> {
     check_name(&batch.client_id).map_err(|error| Cause::Malformed.refusal(error.to_string()))
 }
 

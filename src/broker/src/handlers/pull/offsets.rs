@@ -1,8 +1,8 @@
 //! Consumer offsets (query and commit), queue bounds, and offset lookup by time.
 
 use quorumlog_api::{
-    Cause, ClientResponse, CommitOffsetRequest, Language, OffsetResponse, Outcome,
-    QueryOffsetRequest, QueuePosition, QueuePositionRequest, Refusal, Sdk,
+    Cause, ClientResponse, CommitOffsetRequest, Failure, Language, OffsetResponse, Outcome,
+    QueryOffsetRequest, QueuePosition, QueuePositionRequest, Sdk,
 };
 use quorumlog_protocol::names;
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -176,7 +176,7 @@ fn offset_at_remote_site(
 /// that would not retry, and to all clients while no majority or no master is running. A remote
 /// replica always does so, because its clients have no other node. A client that misreads errors
 /// but retries after a timeout gets no response.
-fn refuse_consumer_offset(node: &Pulls, request: &Request, refusal: Refusal) -> Option<Outcome> {
+fn refuse_consumer_offset(node: &Pulls, request: &Request, refusal: Failure) -> Option<Outcome> {
     let (args, sdk): (&QueryOffsetRequest, _) = (request.payload(), request.caller.sdk);
     if refusal.cause() == Some(Cause::OffsetNotFound)
         && let Some(offset) = offset_before_wakeup(node, request, args)
@@ -228,7 +228,7 @@ fn commit(
     node: &Pulls,
     request: &Request,
     args: &CommitOffsetRequest,
-) -> Result<Prepared, Refusal> {
+) -> Result<Prepared, Failure> {
     let offset = check_commit(node, args)?;
     // The Go client commits -1 for queues that it never consumed.
     if offset < 0 {
@@ -272,12 +272,12 @@ fn commit(
     }))
 }
 
-fn superseded() -> Refusal {
-    Refusal::Busy("the offset may have changed since the pull".into())
+fn superseded() -> Failure {
+    Failure::Busy("the offset may have changed since the pull".into())
 }
 
 /// Validates an offset commit, and returns its offset.
-fn check_commit(node: &Pulls, args: &CommitOffsetRequest) -> Result<i64, Refusal> {
+fn check_commit(node: &Pulls, args: &CommitOffsetRequest) -> Result<i64, Failure> {
     let group = truncate_for_remark(&args.group);
     let topic = truncate_for_remark(&args.topic);
     if node.store.group(&args.group).is_none() {
@@ -319,7 +319,7 @@ async fn queue_position(node: &Pulls, request: &Request, args: &QueuePositionReq
         }
         // Only the leader can confirm that a topic does not exist.
         (_, None) if node.store.topic(&topic).is_none() => {
-            return Err(Refusal::NotHere(Box::new(Ok(offset_response(0, true)))));
+            return Err(Failure::NotHere(Box::new(Ok(offset_response(0, true)))));
         }
         (_, None) => 0,
         (QueuePosition::First, Some((first, _))) => first,

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_api::{
-    Cause, ClientRequest, ClientResponse, CommitOffsetRequest, Listener, Outcome, PullRequest,
-    PullResponse, PullStatus, REPLY_WITHIN, Refusal,
+    Cause, ClientRequest, ClientResponse, CommitOffsetRequest, Failure, Listener, Outcome,
+    PullRequest, PullResponse, PullStatus, REPLY_WITHIN,
 };
 use quorumlog_limits::Resource;
 use quorumlog_protocol::filter::Filter;
@@ -76,7 +76,7 @@ pub(crate) fn commit_offset(node: &Pulls, request: &Request) {
 
 /// Refuses a pull at a write front. A reader that takes the front for another broker would receive
 /// every message again, and RocketMQ's name server lists read queues there.
-fn check_port(request: &Request) -> Result<(), Refusal> {
+fn check_port(request: &Request) -> Result<(), Failure> {
     if request.caller.listener != Listener::WriteFront {
         return Ok(());
     }
@@ -101,7 +101,7 @@ async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
         // The future is boxed to keep the future of an ordinary pull small.
         Box::pin(switch_to_pull(node, request, pull)).await;
     }
-    let plan = plan(node, pull, request).map_err(Refusal::not_here)?;
+    let plan = plan(node, pull, request).map_err(Failure::not_here)?;
     check_offset_fits(node, request, pull)?;
     if let Some(moved) = follow_reset(node, pull, &plan).await? {
         return Ok(moved);
@@ -139,7 +139,7 @@ async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
     if found.status == PullStatus::OffsetTooSmall && node.routing.is_detached() {
         return Ok(respond(node, &plan, found));
     }
-    Err(Refusal::NotHere(Box::new(Ok(redirect(node, &plan, found)))))
+    Err(Failure::NotHere(Box::new(Ok(redirect(node, &plan, found)))))
 }
 
 /// Returns whether a long poll is ahead of a remote replica, and should wait for the replica.
@@ -159,7 +159,7 @@ fn waits_for_replication(node: &Pulls, request: &Request, pull: &PullRequest) ->
 ///
 /// Commits are one-way, so the client would not notice. After its next restart, it would start at
 /// `consumeFromWhere`, and repeat or skip messages.
-fn check_offset_fits(node: &Pulls, request: &Request, pull: &PullRequest) -> Result<(), Refusal> {
+fn check_offset_fits(node: &Pulls, request: &Request, pull: &PullRequest) -> Result<(), Failure> {
     let growth = node
         .store
         .offset_growth(&pull.group, &pull.topic, &[pull.queue]);
@@ -185,7 +185,7 @@ fn check_growth(
     request: &Request,
     resource: Resource,
     amount: u64,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     let quota = node.routing.limits.stored(resource);
     if amount == 0 || quota.admits_any_owner(amount) {
         return Ok(());
@@ -194,7 +194,7 @@ fn check_growth(
     let leader = node.routing.leadership().leader();
     if leader.is_some_and(|leader| leader != node.id()) {
         let remark = format!("{} is nearly reached", resource.key());
-        return Err(Refusal::Busy(remark).not_here());
+        return Err(Failure::Busy(remark).not_here());
     }
     quota
         .check(request.caller.owner(), amount)
@@ -233,7 +233,7 @@ fn redirect(node: &Pulls, plan: &Plan, found: PullResponse) -> ClientResponse {
 }
 
 /// Validates a pull in RocketMQ's order of checks and selects its filter.
-fn plan(node: &Pulls, pull: &PullRequest, request: &Request) -> Result<Plan, Refusal> {
+fn plan(node: &Pulls, pull: &PullRequest, request: &Request) -> Result<Plan, Failure> {
     let may_lack_group = node.routing.has_no_master() || node.routing.serves_site();
     let group = if may_lack_group || is_system_group(&pull.group) {
         node.group_or_new(&pull.group).ok()
@@ -274,7 +274,7 @@ pub(crate) fn unmoved(node: &Pulls, request: &Request) -> Outcome {
 }
 
 /// Fails if the group or the topic has lost its permission while a pull has waited.
-fn check_still_permitted(node: &Pulls, plan: &Plan) -> Result<(), Refusal> {
+fn check_still_permitted(node: &Pulls, plan: &Plan) -> Result<(), Failure> {
     let (group, topic) = (&plan.group.name, &plan.topic);
     match check_access(
         group,
@@ -317,7 +317,7 @@ async fn follow_reset(
     node: &Pulls,
     pull: &PullRequest,
     plan: &Plan,
-) -> Result<Option<ClientResponse>, Refusal> {
+) -> Result<Option<ClientResponse>, Failure> {
     let (group, topic, queue) = (&pull.group, &pull.topic, pull.queue);
     if node.store.pending_reset(group, topic, queue).is_none() || node.routing.is_detached() {
         return Ok(None);
@@ -359,7 +359,7 @@ async fn read(
     plan: &Plan,
     from: i64,
     bytes_max: usize,
-) -> Result<PullResponse, Refusal> {
+) -> Result<PullResponse, Failure> {
     let mut memory = request.response_memory(&node.routing.limits);
     let queue = plan.queue;
     let mut read = QueueRead {
@@ -486,7 +486,7 @@ async fn final_read(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> 
 /// Ends an empty pull at a node whose state may be stale. If another node leads, it can respond.
 fn unconfirmed(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> Outcome {
     let remark = "this node cannot confirm that it has the latest messages";
-    let refusal = Refusal::Busy(remark.to_string());
+    let refusal = Failure::Busy(remark.to_string());
     let refusal = node.routing.diagnose(refusal, request.arrived);
     let leader = node.routing.leadership().leader();
     if request.channel.is_none() || leader.is_none_or(|leader| leader == node.id()) {

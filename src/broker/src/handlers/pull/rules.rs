@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use quorumlog_api::{Cause, PullRequest, PullResponse, PullStatus, Refusal};
+use quorumlog_api::{Cause, Failure, PullRequest, PullResponse, PullStatus};
 use quorumlog_protocol::names;
 use quorumlog_protocol::permission::PERM_READ;
 use quorumlog_store::{ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig};
@@ -59,7 +59,7 @@ pub(crate) fn check(
     group: Option<SubscriptionGroupConfig>,
     topic: Option<TopicConfig>,
     peer: SocketAddr,
-) -> Result<(SubscriptionGroupConfig, TopicConfig), Refusal> {
+) -> Result<(SubscriptionGroupConfig, TopicConfig), Failure> {
     let (group, topic) = check_access(&pull.group, &pull.topic, group, topic)?;
     check_queue(pull.queue, &topic, peer)?;
     Ok((group, topic))
@@ -71,7 +71,7 @@ pub(crate) fn check_access(
     topic_name: &str,
     group: Option<SubscriptionGroupConfig>,
     topic: Option<TopicConfig>,
-) -> Result<(SubscriptionGroupConfig, TopicConfig), Refusal> {
+) -> Result<(SubscriptionGroupConfig, TopicConfig), Failure> {
     let group_name = truncate_for_remark(group_name);
     let topic_name = truncate_for_remark(topic_name);
     let Some(group) = group else {
@@ -98,7 +98,7 @@ pub(crate) fn check_queue(
     queue: i32,
     topic: &TopicConfig,
     peer: SocketAddr,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     if u32::try_from(queue).is_ok_and(|queue| queue < topic.read_queues) {
         return Ok(());
     }

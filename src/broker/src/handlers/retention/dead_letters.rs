@@ -6,7 +6,7 @@
 //! letter, so each copy is committed before its original is deleted.
 
 use bytes::Bytes;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_protocol::message::Record;
 use quorumlog_protocol::names;
 use quorumlog_raft::Position;
@@ -38,7 +38,7 @@ pub(super) async fn plan(
     count_max: u64,
     candidates: Candidates,
     log_bytes: u64,
-) -> Result<LetterPlan, Refusal> {
+) -> Result<LetterPlan, Failure> {
     let budget = budget(node);
     let planned = node.blocking(move |store| {
         let sizes = store.kept_letter_bytes(count_max, &candidates.ends)?;
@@ -76,7 +76,7 @@ pub(super) async fn main_owner(
     node: &Retention,
     count_max: u64,
     end: Option<Position>,
-) -> Result<Option<String>, Refusal> {
+) -> Result<Option<String>, Failure> {
     let kept = node.blocking(move |store| store.kept_letters(count_max, end.unwrap_or(0)));
     let kept = kept.await?.map_err(unreadable)?.into_iter();
     let most = kept.max_by_key(|letters| letters.offsets.end - letters.offsets.start);
@@ -88,7 +88,7 @@ pub(super) async fn copy_before(
     node: &Proposing<Retention>,
     count_max: u64,
     before: Position,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     let kept = node.blocking(move |store| store.kept_letters(count_max, before));
     let (mut copies, mut bytes) = (Vec::new(), 0);
     for mut letters in kept.await?.map_err(unreadable)? {
@@ -106,7 +106,7 @@ pub(super) async fn copy_before(
 }
 
 /// Reads the first of the `letters` that still wait.
-async fn read(node: &Retention, letters: &KeptLetters) -> Result<Vec<Bytes>, Refusal> {
+async fn read(node: &Retention, letters: &KeptLetters) -> Result<Vec<Bytes>, Failure> {
     let (group, range) = (&letters.group, &letters.offsets);
     let mut offsets = node
         .store

@@ -9,10 +9,10 @@
 use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
-use quorumlog_api::{Cause, REPLY_WITHIN, Refusal};
+use quorumlog_api::{Cause, Failure, REPLY_WITHIN};
 use quorumlog_client::status::DeletionEffect;
 use quorumlog_config::RetentionConfig;
-use quorumlog_raft::{Position, Refusal as LogRefusal, WriteKind};
+use quorumlog_raft::{Position, Refusal, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{Command, Store, StoreError};
 use tokio::time::{Instant, sleep};
@@ -66,8 +66,8 @@ pub(crate) async fn run(node: Proposing<Retention>) {
         sleep(node.config.retention.interval).await;
         node.effect.save(&node).await;
         let result = match node.routing.group.gate(WriteKind::Reclaim) {
-            Err(LogRefusal::WitnessFull) => Err(Refusal::WitnessFull),
-            Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) => {
+            Err(Refusal::WitnessFull) => Err(Failure::WitnessFull),
+            Err(Refusal::DiskFull { .. } | Refusal::ReplicasFull) => {
                 Ok(Progress::HeldBack(Hindrance::NoSpace))
             }
             _ if !node.routing.accepts(WriteKind::Reclaim) => Ok(Progress::Complete),
@@ -145,7 +145,7 @@ async fn reducible_usage(node: &Retention) -> u8 {
     percent
 }
 
-async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Progress, Refusal> {
+async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Progress, Failure> {
     if node.routing.group.reader().first_position() > node.store.trimmed()
         && let Some(command) = node
             .blocking(Store::trim_purged)
@@ -208,7 +208,7 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
 }
 
 /// Returns the result of a round that has tried to delete nothing, although a segment may be due.
-async fn without_deletion(node: &Retention, is_due: bool) -> Result<Progress, Refusal> {
+async fn without_deletion(node: &Retention, is_due: bool) -> Result<Progress, Failure> {
     let hindrance = if is_due {
         let holders = node.blocking(Store::groups_holding_the_log);
         let holders = holders.await?.map_err(unreadable)?;
@@ -240,7 +240,7 @@ impl Target {
         node: &Retention,
         keys: &RetentionConfig,
         wanted: Position,
-    ) -> Result<Target, Refusal> {
+    ) -> Result<Target, Failure> {
         let ticket = node.fence.ticket(term(node));
         let mut position = wanted;
         if wanted > node.store.trimmed() {
@@ -267,7 +267,7 @@ async fn delete_up_to(
     planner: &mut Planner,
     forced: Position,
     target: Target,
-) -> Result<Progress, Refusal> {
+) -> Result<Progress, Failure> {
     let wanted = target.position;
     // The disk reserve holds only one round of copies, so the previous round must free its space.
     let lacks_space = || !node.routing.accepts(WriteKind::Messages) && !is_purged(node);
@@ -301,7 +301,7 @@ async fn copy_and_trim(
     planner: &mut Planner,
     forced: Position,
     mut target: Target,
-) -> Result<Progress, Refusal> {
+) -> Result<Progress, Failure> {
     let letters = letter_candidates(node, forced, target).await?;
     let reach = letters.ends.last().copied();
     let plan = match reach {
@@ -347,7 +347,7 @@ async fn letter_candidates(
     node: &Retention,
     forced: Position,
     target: Target,
-) -> Result<Candidates, Refusal> {
+) -> Result<Candidates, Failure> {
     let mut reach = 0;
     if target.letters_max > 0 {
         let trim = node.blocking(move |store| store.trim_up_to(target.position));
@@ -359,7 +359,7 @@ async fn letter_candidates(
 }
 
 /// Returns the end of the newest expired segment, or 0 if there is none.
-async fn expired(node: &Retention, keys: &RetentionConfig) -> Result<Position, Refusal> {
+async fn expired(node: &Retention, keys: &RetentionConfig) -> Result<Position, Failure> {
     let age_ms = i64::from(keys.hours) * 3_600_000;
     let now_ms = node.log_time_ms();
     let end = node.blocking(move |store| store.older_than(age_ms, now_ms));
@@ -373,7 +373,7 @@ async fn trim_command(
     node: &Retention,
     target: Target,
     room: Room,
-) -> Result<(Option<Command>, bool), Refusal> {
+) -> Result<(Option<Command>, bool), Failure> {
     let (start, mut wanted) = (node.store.trimmed(), target.position);
     if wanted <= start {
         return Ok((None, false));
@@ -403,7 +403,7 @@ async fn trim(
     node: &Proposing<Retention>,
     target: Target,
     room: Room,
-) -> Result<Option<bool>, Refusal> {
+) -> Result<Option<bool>, Failure> {
     let (command, is_held) = trim_command(node, target, room).await?;
     if let Some(command) = command {
         let Some(guard) = node.fence.admit_trim(target.ticket, term(node)) else {
@@ -461,7 +461,7 @@ impl Room {
 
 /// Prepares the deletion of the expired segments that need no copies. The following rounds copy
 /// pending and popped messages, and delete the other expired segments.
-pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Refusal> {
+pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Failure> {
     let CommonLimits { keys, unreported } = node.voter_limits.common(node);
     // A success would claim that the segments beyond this node's limit are deleted.
     let own_hours = node.live().retention.hours;
@@ -474,13 +474,13 @@ pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Refusal
             )
         };
         return Err(match unreported {
-            Some(why) => Refusal::Busy(why.to_string()),
+            Some(why) => Failure::Busy(why.to_string()),
             None => Cause::Failed.refusal(differs()),
         });
     }
     let target = Target::sparing_unread(node, &keys, expired(node, &keys).await?).await?;
     let (command, _) = trim_command(node, target, Room::NONE).await?;
-    let busy = || Refusal::Busy("a protected consumer group is being changed: retry".into());
+    let busy = || Failure::Busy("a protected consumer group is being changed: retry".into());
     let guard = node.fence.admit_trim(target.ticket, term(node));
     let guards = vec![guard.ok_or_else(busy)?];
     node.expiry_requested.store(true, Ordering::Relaxed);

@@ -8,14 +8,14 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use crate::routing::write::Guard;
 
 /// Returns the refusal of a write that [`Fence::admit_protection`] has not admitted.
-pub(super) fn deletion_in_progress() -> Refusal {
-    Refusal::Busy("a deletion of old messages is in progress: retry".into())
+pub(super) fn deletion_in_progress() -> Failure {
+    Failure::Busy("a deletion of old messages is in progress: retry".into())
 }
 
 #[derive(Default)]

@@ -17,7 +17,7 @@ use std::net::SocketAddrV4;
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, Failure};
 use quorumlog_protocol::body::connections;
 use quorumlog_protocol::filter::{Filter, lists_tag};
 use quorumlog_protocol::message::Record;
@@ -57,7 +57,7 @@ pub(crate) fn admit_commit(
     topic: &str,
     queue: i32,
     offset: i64,
-) -> Result<(i64, Option<Guard>), Refusal> {
+) -> Result<(i64, Option<Guard>), Failure> {
     let store = &node.store;
     // Apply corrects an offset from a discarded branch.
     if !store.keeps_unread(group, topic)
@@ -102,7 +102,7 @@ pub(crate) fn repairs(store: &Store, group: &str, topic: &str) -> Vec<Command> {
 }
 
 /// Proposes the [`repairs`] of all protected groups.
-pub(super) async fn repair_all(node: &Proposing<Retention>) -> Result<(), Refusal> {
+pub(super) async fn repair_all(node: &Proposing<Retention>) -> Result<(), Failure> {
     let found = node.blocking(|store| {
         let mut commits = Vec::new();
         for group in protected(store) {
@@ -131,7 +131,7 @@ fn commit((group, topic, queue): &Key, offset: i64, since: Position) -> Command 
 }
 
 /// A trim may wait for these commits, so a full disk accepts them.
-async fn propose(node: &Proposing<Retention>, commits: Vec<Command>) -> Result<(), Refusal> {
+async fn propose(node: &Proposing<Retention>, commits: Vec<Command>) -> Result<(), Failure> {
     let write = |command: Command| Write {
         kind: WriteKind::Reclaim,
         ..command.into()
@@ -174,7 +174,7 @@ pub(super) async fn skip_unmatched(
     end: Position,
 ) -> bool {
     let _turn = node.skipped.turn.lock().await;
-    let log = |error: &Refusal| tracing::debug!(%error, "cannot skip unmatched messages");
+    let log = |error: &Failure| tracing::debug!(%error, "cannot skip unmatched messages");
     let mut skips = Vec::new();
     for group in groups.iter().filter_map(|name| node.store.group(name)) {
         // Ten thousand groups without members would otherwise hold a worker for milliseconds.
@@ -212,7 +212,7 @@ async fn unmatched(
     group: &str,
     topic: &str,
     end: Position,
-) -> Result<Vec<(Key, Unmatched)>, Refusal> {
+) -> Result<Vec<(Key, Unmatched)>, Failure> {
     let since = node.store.applied_term_and_end().1;
     let Some(selection) = selection(node, group, topic) else {
         return Ok(Vec::new());

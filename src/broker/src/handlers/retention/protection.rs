@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, Failure};
 use quorumlog_client::status::ProtectionReport;
 use quorumlog_config::RetentionConfig;
 use quorumlog_protocol::attributes::KEEP_UNREAD;
@@ -59,7 +59,7 @@ pub(crate) fn admit(
     name: &str,
     after: Option<&SubscriptionGroupConfig>,
     mut write: Write,
-) -> Result<Write, Refusal> {
+) -> Result<Write, Failure> {
     let before = node.store.group(name);
     let [kept, wanted] = [before.as_ref(), after]
         .map(|config| config.into_iter().flat_map(|config| config.kept_topics()))
@@ -92,12 +92,12 @@ pub(crate) fn admit(
 /// # Errors
 ///
 /// Returns an unknown outcome if an earlier trim will still delete unread messages of the group.
-pub(crate) fn confirm(node: &Retention, group: &str) -> Result<(), Refusal> {
+pub(crate) fn confirm(node: &Retention, group: &str) -> Result<(), Failure> {
     if node.store.is_protected(group) {
         node.has_protected.notify_one();
     }
     if node.store.deferred_trim_deletes_unread(group) {
-        return Err(Refusal::Unknown(format!(
+        return Err(Failure::Unknown(format!(
             "the settings of {group} are stored, but an earlier deletion of its unread messages \
              has not ended. Repeat the request until it succeeds"
         )));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use quorumlog_api::{
-    ClientRequest, ClientResponse, NodeReportRequest, Reason, Refusal, RequestKind, reasons,
+    ClientRequest, ClientResponse, Failure, NodeReportRequest, Reason, RequestKind, reasons,
 };
 use quorumlog_client::status::{
     self, FIELD, GroupReport, Member, NodeReport, Promotion, Replica, RetentionLimits,
@@ -45,7 +45,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
 static GROUP_REPORTS: Semaphore = Semaphore::const_new(8);
 
 /// Replies with the JSON report that `of` selects: `node` or `group`.
-pub(crate) async fn answer(node: &Reporting, of: &str) -> Result<Reply, Refusal> {
+pub(crate) async fn answer(node: &Reporting, of: &str) -> Result<Reply, Failure> {
     select(of, of_node(node), of_group(node)).await
 }
 
@@ -54,12 +54,12 @@ pub(super) async fn select(
     of: &str,
     node: impl Future<Output = NodeReport>,
     group: impl Future<Output = GroupReport>,
-) -> Result<Reply, Refusal> {
+) -> Result<Reply, Failure> {
     let body = match of {
         "node" => serde_json::to_vec(&node.await),
         "group" => {
             let _permit = GROUP_REPORTS.try_acquire().map_err(|_| {
-                Refusal::Busy("too many concurrent requests for the group report".into())
+                Failure::Busy("too many concurrent requests for the group report".into())
             })?;
             serde_json::to_vec(&group.await)
         }
@@ -346,12 +346,12 @@ fn promotion(node: &Context, standing: &Standing) -> Promotion {
 /// Returns the reason why this node, as the leader, currently rejects sends.
 fn refusal(node: &Context) -> Option<Reason> {
     match node.routing.check_accepts_sends() {
-        Err(Refusal::NotLeader { .. }) => {
+        Err(Failure::NotLeader { .. }) => {
             Some(reasons::leader_changing(node.routing.names.leader_title()))
         }
-        Err(Refusal::NoQuorum(detail)) => Some(reasons::too_few_replicas(detail)),
-        Err(Refusal::WitnessFull) => Some(reasons::blocked_by_witness()),
-        Err(full @ (Refusal::DiskFull { .. } | Refusal::ReplicasFull)) => Some(reasons::no_space(
+        Err(Failure::NoQuorum(detail)) => Some(reasons::too_few_replicas(detail)),
+        Err(Failure::WitnessFull) => Some(reasons::blocked_by_witness()),
+        Err(full @ (Failure::DiskFull { .. } | Failure::ReplicasFull)) => Some(reasons::no_space(
             node.routing.backlog.explain(full).to_string(),
         )),
         Err(refusal) => Some(reasons::other(refusal.to_string())),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use quorumlog_api::{Refusal, RequestKind};
+use quorumlog_api::{Failure, RequestKind};
 use quorumlog_client::status;
 use quorumlog_config::Config;
 use quorumlog_protocol::body::runtime_info;
@@ -31,7 +31,7 @@ pub(super) const ENDPOINTS: &[Endpoint<Reporting>] = &[Endpoint::read(
     },
 )];
 
-async fn runtime_info_of(node: &Reporting, request: &Request) -> Result<Reply, Refusal> {
+async fn runtime_info_of(node: &Reporting, request: &Request) -> Result<Reply, Failure> {
     let status = node.routing.group.status().await;
     let mut table = process_table(&node.config, node.boot_ms, &status);
     add_node_keys(node, &mut table);

@@ -74,7 +74,8 @@ pub(super) fn of_conflicts(conflicts: Vec<(String, String)>) -> Option<Reason> {
     (!named.is_empty()).then(|| reasons::filters_conflict(named.join(", ")))
 }
 
-/// Returns the [fill](quorumlog_limits::Limits::fill) of a limit, if this node enforces it on a total.
+/// Returns the [fill](quorumlog_limits::Limits::fill) of a limit, if this node enforces it on a
+/// total.
 pub(crate) fn fill(node: &Context, gauge: &Gauge, leads: bool) -> Option<f64> {
     let applies = match gauge.resource {
         Resource::SendRate => false,

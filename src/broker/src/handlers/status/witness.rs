@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use quorumlog_api::{ClientRequest, NodeReportRequest, Refusal};
+use quorumlog_api::{ClientRequest, Failure, NodeReportRequest};
 use quorumlog_client::status::{GroupReport, NodeReport, Tail};
 use quorumlog_config::Config;
 use quorumlog_limits::Limits;
@@ -141,7 +141,7 @@ impl Witness {
     }
 
     /// Responds to `GET_BROKER_RUNTIME_INFO`. `of` is the value of the field `report`.
-    pub async fn runtime_info(&self, of: Option<&str>) -> Result<Reply, Refusal> {
+    pub async fn runtime_info(&self, of: Option<&str>) -> Result<Reply, Failure> {
         if let Some(of) = of {
             return report::select(of, self.report(), self.group_report()).await;
         }

@@ -10,8 +10,8 @@ use std::fmt::Write;
 
 use futures_util::{StreamExt, stream};
 use quorumlog_api::{
-    AckRequest, Caller, ClientRequest, DeadLetterRequest, MessageReceipt, PopRequest, PopSource,
-    QueueAck, Refusal, ReleaseRequest, RenewRequest,
+    AckRequest, Caller, ClientRequest, DeadLetterRequest, Failure, MessageReceipt, PopRequest,
+    PopSource, QueueAck, ReleaseRequest, RenewRequest,
 };
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::recall::RecallHandle;
@@ -117,7 +117,7 @@ impl Call {
             Call::GrpcRecall(handle) => server.grpc_recall(handle).await,
             Call::Grpc(request) => match server.call_as_grpc((**request).clone()).await {
                 Ok(ClientResponse::Pop(pop)) => format!("{} messages", records(&pop.records).len()),
-                Err(Refusal::Unknown(_)) => UNKNOWN.into(),
+                Err(Failure::Unknown(_)) => UNKNOWN.into(),
                 outcome => format!("{outcome:?}"),
             },
         }

@@ -1,7 +1,7 @@
 //! Recall of a timer message, executed step by step so that retention moves the message in between.
 
 use futures_util::FutureExt;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_protocol::names::TIMER_TOPIC;
 use tokio::runtime::Builder;
 
@@ -62,7 +62,7 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
     let read = std::thread::spawn(move || busy.block_on(tokio::task::yield_now()));
     read.join().unwrap();
     let refusals = [answered.err(), reading.await.err()];
-    let is_busy = |refusal: &_| matches!(refusal, Some(Refusal::Busy(_)));
+    let is_busy = |refusal: &_| matches!(refusal, Some(Failure::Busy(_)));
     assert!(refusals.iter().all(is_busy), "{refusals:?}");
     assert_eq!(node.store.pending_timers(), 1);
 

@@ -1,6 +1,6 @@
 //! Coalesces concurrent read barriers into one log write.
 
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -14,8 +14,8 @@ impl Barrier {
     /// runs its own.
     pub async fn pass(
         &self,
-        work: impl Future<Output = Result<(), Refusal>>,
-    ) -> Result<(), Refusal> {
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
         let called = Instant::now();
         let mut newest = self.0.lock().await;
         if newest.is_none_or(|begun| begun < called) {
@@ -65,7 +65,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_failed_or_cancelled_write_does_not_block_the_next_caller() {
         let barrier = Barrier::default();
-        let failed = barrier.pass(async { Err(Refusal::Busy(String::new())) });
+        let failed = barrier.pass(async { Err(Failure::Busy(String::new())) });
         assert!(failed.await.is_err());
         let never = barrier.pass(std::future::pending());
         let limit = Duration::from_secs(1);

@@ -4,7 +4,7 @@
 //! announces it to its peers, whose routes follow it.
 
 use quorumlog_api::{self as api, reasons};
-use quorumlog_raft::Refusal as LogRefusal;
+use quorumlog_raft::Refusal;
 use quorumlog_raft::group::Progress;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
@@ -109,10 +109,10 @@ pub(crate) enum Freshness {
 
 impl ServingVerdict {
     /// Returns the freshness of a node that cannot read under a lease because of `refusal`.
-    pub fn freshness(&self, refusal: &LogRefusal, has_read_index: bool) -> Freshness {
+    pub fn freshness(&self, refusal: &Refusal, has_read_index: bool) -> Freshness {
         match refusal {
             _ if self.serves_any_age => Freshness::Current,
-            LogRefusal::NoLease { .. } | LogRefusal::NotReady => Freshness::Uncertain,
+            Refusal::NoLease { .. } | Refusal::NotReady => Freshness::Uncertain,
             _ if !self.follower_pulls => Freshness::NotServing,
             _ if has_read_index => Freshness::Current,
             _ => Freshness::Uncertain,
@@ -308,8 +308,8 @@ mod tests {
         ] {
             let leads = words.contains("leads");
             let refusal = match leads {
-                true => LogRefusal::NotReady,
-                false => LogRefusal::NotLeader { leader: None },
+                true => Refusal::NotReady,
+                false => Refusal::NotLeader { leader: None },
             };
             let verdict = facts(words).verdict();
             let freshness = verdict.freshness(&refusal, !words.contains("trails"));

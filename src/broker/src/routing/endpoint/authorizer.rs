@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use quorumlog_api::{Caller, Cause, Login, Refusal};
+use quorumlog_api::{Caller, Cause, Failure, Login};
 use quorumlog_config::AuthConfig;
 use quorumlog_limits::ClaimedIdentity;
 use quorumlog_protocol::access::{Denied, Grant, Secret, User, Users};
@@ -21,7 +21,7 @@ use quorumlog_protocol::remarks::LOGIN_FAILED;
 use tokio::sync::watch;
 
 /// Returns the refusal of every failed login. It does not reveal whether the user exists.
-fn login_failed() -> Refusal {
+fn login_failed() -> Failure {
     Cause::Denied.refusal(format!(
         "{LOGIN_FAILED}: check the accessKey and the secretKey, and that the user is enabled"
     ))
@@ -118,7 +118,7 @@ impl Authorizer {
         &self,
         name: &str,
         proves: impl FnOnce(&Secret) -> bool,
-    ) -> Result<Login, Refusal> {
+    ) -> Result<Login, Failure> {
         // The knowledge is read first. Otherwise the users from before a replay could count as
         // current, which would deny a valid login.
         let knowledge = self.knowledge_of(name);
@@ -131,7 +131,7 @@ impl Authorizer {
             knowledge,
         ) {
             (None, Knowledge::Current) => Err(login_failed()),
-            (None, _) | (_, Knowledge::Loading) => Err(Refusal::NoQuorum(
+            (None, _) | (_, Knowledge::Loading) => Err(Failure::NoQuorum(
                 "this node cannot verify the credentials until it has caught up with a leader"
                     .into(),
             )),
@@ -157,7 +157,7 @@ impl Authorizer {
         &self,
         caller: &Caller,
         rule: impl FnOnce(&Grant<'_>) -> Result<(), Denied>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Failure> {
         let check = |user: &User| {
             let ip = caller.address.ip().to_canonical();
             let cluster = &self.cluster;

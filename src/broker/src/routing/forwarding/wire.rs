@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bincode::Options;
 use bytes::{Buf, Bytes};
-use quorumlog_api::{Caller, ClientRequest, ClientResponse, LogPoint, Outcome, Refusal};
+use quorumlog_api::{Caller, ClientRequest, ClientResponse, Failure, LogPoint, Outcome};
 use quorumlog_raft::CALL_BYTES_MAX;
 use quorumlog_store::{ForwardedId, WriteId};
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::routing::clock::{LogTime, PeerTime};
 use crate::routing::request::{RESPONSE_MARGIN, Request};
 use crate::routing::stats::downtime::Ledger;
-use crate::routing::stream::{CopyResult, PassId, Stall};
+use crate::routing::stream::{AttemptResult, PassId, Stall};
 
 const VERSION: u8 = 1;
 /// The length in bytes of a peer message's prefix: the version byte and the header's length
@@ -116,7 +116,7 @@ pub(crate) enum PeerAnswer {
     NotServed,
     Pass(Result<OpenedPass, Stall>),
     /// The result of each write of a batch, and a point of the log after their entries.
-    Batch(Vec<CopyResult>, LogPoint),
+    Batch(Vec<AttemptResult>, LogPoint),
     Time(PeerTime),
     Downtime(Option<Ledger>),
 }
@@ -186,16 +186,16 @@ pub(crate) fn budget_ms(give_up: Instant, now: Instant) -> u32 {
 pub(crate) fn encode_batch(
     pass: PassId,
     number: u64,
-    copies: &[Arc<Request>],
-) -> Result<Bytes, Refusal> {
+    attempts: &[Arc<Request>],
+) -> Result<Bytes, Failure> {
     let now = Instant::now();
-    let writes = copies.iter().map(|copy| BatchedWrite {
-        request: &copy.body,
-        caller: copy.caller,
-        id: copy.write_id(),
-        is_retry: copy.is_retry,
-        budget_ms: budget_ms(copy.deadline, now),
-        body_bytes: copy.body.body().len(),
+    let writes = attempts.iter().map(|attempt| BatchedWrite {
+        request: &attempt.body,
+        caller: attempt.caller,
+        id: attempt.write_id(),
+        is_retry: attempt.is_retry,
+        budget_ms: budget_ms(attempt.deadline, now),
+        body_bytes: attempt.body.body().len(),
     });
     let writes = writes.collect();
     PeerRequest::Batch(Batch {
@@ -208,13 +208,13 @@ pub(crate) fn encode_batch(
 
 impl PeerRequest<&ClientRequest> {
     /// Like [`PeerRequest::encode`], but refuses a request that is larger than a peer link accepts.
-    pub fn encode_checked(&self) -> Result<Bytes, Refusal> {
+    pub fn encode_checked(&self) -> Result<Bytes, Failure> {
         let call = self.encode();
         let bytes = call.len() as u64;
         let limit = CALL_BYTES_MAX as u64;
         (bytes <= limit)
             .then_some(call)
-            .ok_or(Refusal::TooLarge { bytes, limit })
+            .ok_or(Failure::TooLarge { bytes, limit })
     }
 
     pub fn encode(&self) -> Bytes {
@@ -342,9 +342,14 @@ mod tests {
                 ms: 0,
             },
         });
-        let copy = |body| Request::new(body, Caller::NODE, Instant::now());
-        let copies = requests.map(|body| Arc::new(Request { id, ..copy(body) }));
-        let bytes = encode_batch(PassId::default(), 0, &copies).unwrap();
+        let attempt = |body| Request::new(body, Caller::NODE, Instant::now());
+        let attempts = requests.map(|body| {
+            Arc::new(Request {
+                id,
+                ..attempt(body)
+            })
+        });
+        let bytes = encode_batch(PassId::default(), 0, &attempts).unwrap();
         let Ok(PeerRequest::Batch(Batch { writes, .. })) = PeerRequest::decode(bytes.clone())
         else {
             panic!("not a batch");
@@ -412,17 +417,17 @@ mod tests {
             })),
             Ok(Reply::new(17).with("name", 1).with_body("body").into()),
             Err(Cause::TopicNotFound.refusal("no such topic")),
-            Err(Refusal::Unknown("no majority".into())),
+            Err(Failure::Unknown("no majority".into())),
         ];
         let applied = u64::MAX - 1;
         let served = outcomes.map(|outcome| PeerAnswer::Served { applied, outcome });
         let others = [
             PeerAnswer::NotServed,
-            PeerAnswer::Pass(Err(Stall::new(Refusal::ReplicasFull))),
+            PeerAnswer::Pass(Err(Stall::new(Failure::ReplicasFull))),
             PeerAnswer::Batch(
                 vec![
-                    CopyResult::Returned(None),
-                    CopyResult::Applied(Ok(ClientResponse::Done)),
+                    AttemptResult::Returned(None),
+                    AttemptResult::Applied(Ok(ClientResponse::Done)),
                 ],
                 LogPoint::default(),
             ),

@@ -88,11 +88,11 @@ impl Routing {
         call.await.ok()??.0.ok()
     }
 
-    /// Returns the id for the next copy of a read that this node forwards to the leader, or `None`
-    /// if this node does not know log time yet.
+    /// Returns the id for the next attempt of a read that this node forwards to the leader, or
+    /// `None` if this node does not know log time yet.
     pub(in crate::routing) fn next_forwarded_id(&self, request: &Request) -> Option<ForwardedId> {
         let now = self.clock.is_known().then(|| self.clock.now())?;
-        // Apply rejects all copies of an earlier generation.
+        // Apply rejects all attempts of an earlier generation.
         if let Some(id) = request
             .forwarded_id
             .filter(|id| id.deadline.generation == now.generation)

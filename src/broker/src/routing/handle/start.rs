@@ -16,7 +16,7 @@ use super::freshness::{announce_readiness, watch_freshness};
 use super::leadership::LOST_AFTER;
 use crate::routing::acks::Acks;
 use crate::routing::backlog::Backlog;
-use crate::routing::clock::Clock;
+use crate::routing::clock::GroupClock;
 use crate::routing::consistency::barrier::Barrier;
 use crate::routing::diagnosis::diagnose;
 use crate::routing::endpoint::authorizer::Authorizer;
@@ -31,7 +31,7 @@ use crate::routing::{LocalReads, Routing, stats};
 impl Routing {
     /// Creates the handle and adds its background tasks to `tasks`.
     pub(crate) fn new(config: &Config, group: Group, store: Store, tasks: &Tasks) -> Routing {
-        let clock = Arc::new(Clock::new(group.env().clock.clone(), store.clone()));
+        let clock = Arc::new(GroupClock::new(group.env().clock.clone(), store.clone()));
         let time = clock.clone();
         let names = NodeNames {
             master_slave: config.is_master_slave(),
@@ -46,8 +46,8 @@ impl Routing {
         let stages = Arc::new(WriteStages::new(group.reader().timeline().clone()));
         let backlog = Arc::new(Backlog::new(config.disk_reserve));
         let (observed, held) = (group.clone(), backlog.clone());
-        let stream = Stream::new(group.incarnation(), move |refusal, arrived| {
-            held.explain(diagnose(&observed, refusal, arrived))
+        let stream = Stream::new(group.incarnation(), move |failure, arrived| {
+            held.explain(diagnose(&observed, failure, arrived))
         });
         let routing = Routing {
             proposer: Proposer::new(group.clone(), now_ms, policy, stages.clone(), tasks),

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorumlog_api::{
-    Caller, ClientRequest, ClientResponse, LogPoint, Owner, ProposeRequest, Refusal, Responder,
+    Caller, ClientRequest, ClientResponse, Failure, LogPoint, Owner, ProposeRequest, Responder,
 };
 use quorumlog_protocol::names;
-use quorumlog_raft::{Refusal as LogRefusal, WriteKind};
+use quorumlog_raft::{Refusal, WriteKind};
 use quorumlog_store::Command;
 use quorumlog_store::format::codec;
 use tokio::sync::oneshot;
@@ -30,16 +30,16 @@ impl Routing {
     ///
     /// Returns the refusal that a send would receive from the Raft group or the acknowledgement
     /// policy.
-    pub(crate) fn check_accepts_sends(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_accepts_sends(&self) -> Result<(), Failure> {
         if self.group.is_blocked_by_witness() {
-            return Err(Refusal::WitnessFull);
+            return Err(Failure::WitnessFull);
         }
         self.gate(WriteKind::Messages)?;
         self.acks.check().map_err(|(refusal, _)| refusal)
     }
 
     /// See [`diagnosis::of_missing_state`].
-    pub(crate) fn explain_missing_state(&self, refusal: Refusal) -> Refusal {
+    pub(crate) fn explain_missing_state(&self, refusal: Failure) -> Failure {
         diagnosis::of_missing_state(&self.group, refusal)
     }
 
@@ -56,12 +56,12 @@ impl Routing {
     }
 
     /// Checks that this node may propose a write of the given kind now.
-    pub(in crate::routing) fn gate(&self, write_kind: WriteKind) -> Result<(), LogRefusal> {
+    pub(in crate::routing) fn gate(&self, write_kind: WriteKind) -> Result<(), Refusal> {
         self.group.gate(write_kind)?;
         if self.clock.is_known() {
             Ok(())
         } else {
-            Err(LogRefusal::NotReady)
+            Err(Refusal::NotReady)
         }
     }
 
@@ -71,10 +71,10 @@ impl Routing {
         &self,
         write_kind: WriteKind,
         request: &ClientRequest,
-    ) -> Result<WriteKind, LogRefusal> {
+    ) -> Result<WriteKind, Refusal> {
         let gate = self.gate(write_kind).map(|()| write_kind);
         let lower = match gate {
-            Err(LogRefusal::DiskFull { .. } | LogRefusal::ReplicasFull) => match request {
+            Err(Refusal::DiskFull { .. } | Refusal::ReplicasFull) => match request {
                 ClientRequest::Send(send) if self.is_kept_retry(&send.topic) => WriteKind::State,
                 _ if self.drains(request) => WriteKind::Reclaim,
                 _ => return gate,
@@ -103,12 +103,10 @@ impl Routing {
 
     /// Checks that the disks have space for a write of this kind. Other obstacles are left to the
     /// proposer, which returns the write for the next leader.
-    pub(crate) fn check_space(&self, write_kind: WriteKind) -> Result<(), Refusal> {
+    pub(crate) fn check_space(&self, write_kind: WriteKind) -> Result<(), Failure> {
         match self.group.gate(write_kind) {
             Err(
-                full @ (LogRefusal::DiskFull { .. }
-                | LogRefusal::ReplicasFull
-                | LogRefusal::WitnessFull),
+                full @ (Refusal::DiskFull { .. } | Refusal::ReplicasFull | Refusal::WitnessFull),
             ) => Err(full.into()),
             _ => Ok(()),
         }
@@ -161,7 +159,7 @@ impl Routing {
         &self,
         command: &Command,
         deadline: Instant,
-    ) -> impl Future<Output = Result<u64, Refusal>> + Send + use<> {
+    ) -> impl Future<Output = Result<u64, Failure>> + Send + use<> {
         self.write_for(&Caller::NODE, command, deadline)
     }
 
@@ -171,7 +169,7 @@ impl Routing {
         client: &Caller,
         command: &Command,
         deadline: Instant,
-    ) -> impl Future<Output = Result<u64, Refusal>> + Send + use<> {
+    ) -> impl Future<Output = Result<u64, Failure>> + Send + use<> {
         let (command, (sender, outcome)) = (codec::encode(command), oneshot::channel());
         let request = Request {
             deadline,
@@ -190,7 +188,7 @@ impl Routing {
             match outcome.await {
                 Ok(Ok(ClientResponse::Applied(index))) => Ok(index),
                 Ok(Err(refusal)) => Err(refusal),
-                _ => Err(Refusal::Unknown(
+                _ => Err(Failure::Unknown(
                     "the command ended without a result".into(),
                 )),
             }
@@ -206,16 +204,16 @@ impl Routing {
     /// # Errors
     ///
     /// Returns a refusal if the entry is not committed and applied locally by `deadline`.
-    pub(crate) async fn read_barrier(&self, deadline: Instant) -> Result<(), Refusal> {
+    pub(crate) async fn read_barrier(&self, deadline: Instant) -> Result<(), Failure> {
         let write = async {
             let applied = self.write(&Command::Noop, deadline).await?;
             let left = deadline.duration_since(Instant::now());
-            let behind = || Refusal::Busy("this node has not caught up with the leader".into());
+            let behind = || Failure::Busy("this node has not caught up with the leader".into());
             let is_applied = self.group.wait_applied(applied, left).await;
             is_applied.then_some(()).ok_or_else(behind)
         };
         let begun = Instant::now();
-        let late = || Refusal::Busy("the read timed out while it waited for a commit".into());
+        let late = || Failure::Busy("the read timed out while it waited for a commit".into());
         let result = timeout_at(deadline, self.reads.barrier.pass(write)).await;
         result.map_err(|_| self.diagnose(late(), begun))?
     }

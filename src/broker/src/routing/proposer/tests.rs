@@ -1,6 +1,6 @@
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use quorumlog_raft::{EntryId, Refusal as LogRefusal};
+use quorumlog_raft::{EntryId, Refusal};
 use quorumlog_store::format::entry::encode_outcomes;
 use tokio::sync::mpsc;
 
@@ -8,7 +8,7 @@ use super::*;
 
 /// A log whose entries are completed by the test.
 struct FakeLog {
-    refuse: Mutex<Option<LogRefusal>>,
+    refuse: Mutex<Option<Refusal>>,
     /// Makes proposals hang without being accepted or refused.
     stuck: Mutex<bool>,
     round_trip: Mutex<Duration>,
@@ -20,12 +20,12 @@ struct Proposed {
     complete: oneshot::Sender<Result<Bytes, ProposeError>>,
 }
 
-impl Log for Arc<FakeLog> {
+impl ProposalSink for Arc<FakeLog> {
     fn propose(
         &self,
         payload: Bytes,
         _: WriteKind,
-    ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
+    ) -> BoxFuture<'_, Result<PendingEntry, ProposeError>> {
         if let Some(refusal) = self.refuse.lock().clone() {
             return async move { Err(ProposeError::Refused(refusal)) }.boxed();
         }
@@ -73,7 +73,7 @@ fn rig() -> Rig {
     }
 }
 
-type PendingOutcome = oneshot::Receiver<Result<WriteOutcome, Refusal>>;
+type PendingOutcome = oneshot::Receiver<Result<WriteOutcome, Failure>>;
 
 impl Rig {
     fn submit_until(&self, deadline: Instant, name: &str) -> PendingOutcome {
@@ -189,10 +189,10 @@ async fn a_batch_is_sealed_at_its_write_limit() {
 #[tokio::test(start_paused = true)]
 async fn a_refused_proposal_refuses_its_writes_and_frees_its_slot() {
     let mut rig = rig();
-    *rig.log.refuse.lock() = Some(LogRefusal::NotLeader { leader: Some(2) });
+    *rig.log.refuse.lock() = Some(Refusal::NotLeader { leader: Some(2) });
     for n in 0..IN_FLIGHT_MAX + 1 {
         let outcome = rig.submit(&format!("r{n}")).await.unwrap();
-        assert!(matches!(outcome, Err(Refusal::NotLeader { .. })));
+        assert!(matches!(outcome, Err(Failure::NotLeader { .. })));
     }
     *rig.log.refuse.lock() = None;
     let receiver = rig.submit("after");
@@ -225,11 +225,11 @@ async fn a_deadline_makes_a_proposed_write_unknown_and_refuses_a_queued_write() 
     }
     let gathering = rig.submit_until(in_ms(100), "gathering");
     let neighbour = rig.submit("neighbour");
-    assert!(matches!(proposed.await.unwrap(), Err(Refusal::Unknown(_))));
-    assert!(matches!(gathering.await.unwrap(), Err(Refusal::Busy(_))));
+    assert!(matches!(proposed.await.unwrap(), Err(Failure::Unknown(_))));
+    assert!(matches!(gathering.await.unwrap(), Err(Failure::Busy(_))));
     assert!(matches!(
         neighbour.await.unwrap(),
-        Err(Refusal::Unavailable(_))
+        Err(Failure::Unavailable(_))
     ));
     taken.remove(0).complete.send(Ok(stored([7]))).unwrap();
     assert_eq!(offset_of(patient).await, 7, "a late entry still completes");
@@ -264,11 +264,11 @@ async fn writes_to_a_stuck_log_are_refused_at_their_deadline() {
     *rig.log.stuck.lock() = true;
     let first = rig.submit_until(in_ms(50), "first");
     let second = rig.submit_until(in_ms(60), "second");
-    assert!(matches!(first.await.unwrap(), Err(Refusal::Busy(_))));
+    assert!(matches!(first.await.unwrap(), Err(Failure::Busy(_))));
     // The second write shares the batch, and has 10 ms left.
     assert!(matches!(
         second.await.unwrap(),
-        Err(Refusal::Unavailable(_))
+        Err(Failure::Unavailable(_))
     ));
     *rig.log.stuck.lock() = false;
     let after = rig.submit("after");
@@ -288,7 +288,7 @@ async fn writes_are_refused_as_busy_beyond_the_waiting_bytes() {
         .collect();
     assert!(!refused.is_empty());
     for outcome in refused {
-        assert!(matches!(outcome, Err(Refusal::Busy(_))), "{outcome:?}");
+        assert!(matches!(outcome, Err(Failure::Busy(_))), "{outcome:?}");
     }
 }
 
@@ -301,7 +301,7 @@ async fn an_oversized_write_is_refused_without_its_batch() {
     let after = rig.submit("after");
     let refused = larger.await.unwrap();
     assert!(
-        matches!(refused, Err(Refusal::TooLarge { .. })),
+        matches!(refused, Err(Failure::TooLarge { .. })),
         "{refused:?}"
     );
     drop(taken);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorumlog_api::Refusal;
-use quorumlog_raft::{NodeId, Refusal as LogRefusal};
+use quorumlog_api::Failure;
+use quorumlog_raft::{NodeId, Refusal};
 
 use crate::routing::Leadership;
 use crate::routing::endpoint::{Merge, Placement};
@@ -16,33 +16,33 @@ pub(super) enum Admission {
     /// No write can be proposed, so the write and the rest of its pass return to their node.
     Wait(Stall),
     /// Only this write is refused, so that smaller kinds of writes still pass on a full disk.
-    Refuse(Refusal),
+    Refuse(Failure),
 }
 
 /// Decides about a write from `gate`, the result of this node's admission check. `is_local` states
 /// whether this node has received the write from its client.
 pub(super) fn admit_write(
-    gate: Result<(), LogRefusal>,
+    gate: Result<(), Refusal>,
     is_local: bool,
     write_hold: Duration,
-    no_leader: impl FnOnce() -> Refusal,
+    no_leader: impl FnOnce() -> Failure,
 ) -> Admission {
     let Err(refusal) = gate else {
         return Admission::Open;
     };
     let is_lasting = match refusal {
-        LogRefusal::Stopping if is_local => true,
-        LogRefusal::NotLeader { .. } | LogRefusal::NotReady | LogRefusal::Stopping => {
+        Refusal::Stopping if is_local => true,
+        Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::Stopping => {
             return Admission::Wait(Stall::new(no_leader()));
         }
         // A short lapse of the lease often means only a busy machine.
-        LogRefusal::NoLease { since_ms, .. } => u128::from(since_ms) >= write_hold.as_millis(),
+        Refusal::NoLease { since_ms, .. } => u128::from(since_ms) >= write_hold.as_millis(),
         // The voter that is missing from the majority may respond again in a moment.
-        LogRefusal::ReplicasStalled | LogRefusal::ReplicasBehind => false,
-        LogRefusal::DiskFull { .. }
-        | LogRefusal::ReplicasFull
-        | LogRefusal::WitnessFull
-        | LogRefusal::TooLarge { .. } => {
+        Refusal::ReplicasStalled | Refusal::ReplicasBehind => false,
+        Refusal::DiskFull { .. }
+        | Refusal::ReplicasFull
+        | Refusal::WitnessFull
+        | Refusal::TooLarge { .. } => {
             return Admission::Refuse(refusal.into());
         }
     };
@@ -57,7 +57,7 @@ pub(super) fn admit_write(
 pub(super) struct NodeState {
     pub node: NodeId,
     /// The reason why this node cannot serve the read as the leader.
-    pub gate: LogRefusal,
+    pub gate: Refusal,
     pub leadership: Leadership,
     /// Whether the verdict of this node permits local reads.
     pub reads_locally: bool,
@@ -110,40 +110,38 @@ pub(super) enum ReadStep {
 pub(super) fn next_read_step(
     placement: Placement,
     state: &NodeState,
-    attempt: ReadHistory,
+    history: ReadHistory,
 ) -> ReadStep {
-    if let Some(step) = stale_step(placement, state, attempt) {
+    if let Some(step) = stale_step(placement, state, history) {
         return step;
     }
-    let is_hopeless = attempt.is_late || state.leadership.is_lost();
+    let is_hopeless = history.is_late || state.leadership.is_lost();
     match state.gate {
         // A call to a powered-off master would fail only when its connection times out.
         _ if matches!(state.leadership, Leadership::NoMaster { .. }) => {}
-        LogRefusal::NotLeader { .. } | LogRefusal::NotReady | LogRefusal::Stopping
-            if attempt.is_forwarded => {}
-        LogRefusal::NotLeader {
+        Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::Stopping
+            if history.is_forwarded => {}
+        Refusal::NotLeader {
             leader: Some(leader),
-        } if leader != state.node && !attempt.has_failed => return ReadStep::Forward(leader),
-        LogRefusal::NotLeader { .. } | LogRefusal::NotReady | LogRefusal::NoLease { .. }
-            if !is_hopeless =>
-        {
+        } if leader != state.node && !history.has_failed => return ReadStep::Forward(leader),
+        Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::NoLease { .. } if !is_hopeless => {
             return ReadStep::Wait;
         }
         // Only a pop gets these refusals. A peer could not name their cause.
-        LogRefusal::ReplicasStalled | LogRefusal::ReplicasBehind if !is_hopeless => {
+        Refusal::ReplicasStalled | Refusal::ReplicasBehind if !is_hopeless => {
             return ReadStep::Wait;
         }
-        LogRefusal::ReplicasStalled
-        | LogRefusal::ReplicasBehind
-        | LogRefusal::DiskFull { .. }
-        | LogRefusal::ReplicasFull
-        | LogRefusal::WitnessFull => {
+        Refusal::ReplicasStalled
+        | Refusal::ReplicasBehind
+        | Refusal::DiskFull { .. }
+        | Refusal::ReplicasFull
+        | Refusal::WitnessFull => {
             return ReadStep::Refuse;
         }
         _ => {}
     }
     match (placement, state.leadership) {
-        _ if attempt.is_forwarded => ReadStep::ReturnToPeer,
+        _ if history.is_forwarded => ReadStep::ReturnToPeer,
         (Placement::FreshOrSlave | Placement::FreshOrLastKnown, Leadership::NoMaster { .. }) => {
             ReadStep::ServeLastKnown
         }
@@ -159,12 +157,12 @@ pub(super) fn next_read_step(
 }
 
 /// Returns the step of a read that this node may serve from its own state.
-fn stale_step(placement: Placement, state: &NodeState, attempt: ReadHistory) -> Option<ReadStep> {
+fn stale_step(placement: Placement, state: &NodeState, history: ReadHistory) -> Option<ReadStep> {
     let serves = match placement {
         Placement::ThisNode | Placement::EachNode(_) | Placement::NodeOfClient => {
             return Some(ReadStep::ServeHere);
         }
-        _ if attempt.lacks_item => return None,
+        _ if history.lacks_item => return None,
         Placement::LocalRead if state.reads_locally => return Some(ReadStep::ServeHere),
         Placement::LocalRead => false,
         Placement::StaleRead => state.stale_reads,
@@ -173,9 +171,9 @@ fn stale_step(placement: Placement, state: &NodeState, attempt: ReadHistory) -> 
         _ => return None,
     };
     if matches!(state.leadership, Leadership::NoMaster { .. }) {
-        return (serves || !attempt.is_forwarded).then_some(ReadStep::ServeHere);
+        return (serves || !history.is_forwarded).then_some(ReadStep::ServeHere);
     }
-    match (serves, state.is_behind, attempt.has_caught_up) {
+    match (serves, state.is_behind, history.has_caught_up) {
         (false, ..) | (_, true, Some(false)) => None,
         (_, true, None) => Some(ReadStep::CatchUp),
         _ => Some(ReadStep::ServeHere),
@@ -197,7 +195,7 @@ pub(super) enum AfterRead {
     ReturnToPeer,
 }
 
-/// `lacks_item` states whether the handler returned [`Refusal::NotHere`]. `is_fresh` returns
+/// `lacks_item` states whether the handler returned [`Failure::NotHere`]. `is_fresh` returns
 /// whether this node held the lease both before and after the read.
 pub(super) fn after_read(
     placement: Placement,

@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::{Instant, sleep};
 
@@ -60,14 +60,14 @@ impl Pauses {
         &self,
         request: &Request,
         endpoint: &Endpoint<N>,
-    ) -> Result<Instant, Refusal> {
+    ) -> Result<Instant, Failure> {
         let is_admin = matches!(endpoint.audience, Audience::Admin(_));
         if !is_admin || sabotage::on(Sabotage::PauseNotCounted) {
             return Ok(request.arrived + endpoint.time_limit);
         }
         let age = request.arrived.elapsed().max(self.longest());
         if age > endpoint.time_limit * 3 / 4 {
-            return Err(Refusal::Busy(format!(
+            return Err(Failure::Busy(format!(
                 "this server was paused, and the request may be {age:.1?} old; if you still want \
                  its effect, send it again"
             )));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_api::{Caller, ClientRequest, Outcome, REPLY_WITHIN, Refusal};
+use quorumlog_api::{Caller, ClientRequest, Failure, Outcome, REPLY_WITHIN};
 use quorumlog_limits::{Pacer, Priority, SendOrigin};
 use quorumlog_raft::{NodeId, NodeName};
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -14,14 +14,14 @@ use tokio::time::Instant;
 use super::Router;
 use super::pass::Pass;
 use super::reads::ReplyTo;
-use super::writes::CopyOrigin;
+use super::writes::AttemptOrigin;
 use crate::routing::endpoint::Handler;
 use crate::routing::forwarding::validate;
 use crate::routing::forwarding::wire::{
     Batch, BatchedWrite, Forwarded, PeerAnswer, PeerRequest, WireError,
 };
 use crate::routing::request::Request;
-use crate::routing::stream::CopyResult;
+use crate::routing::stream::AttemptResult;
 
 const UNANSWERED: &str = "the leader did not answer";
 const INLINE_BYTES_MAX: usize = 64 * 1024;
@@ -131,7 +131,7 @@ impl<N: Send + Sync> Router<N> {
 
     async fn finish_forwarded(&self, replied: oneshot::Receiver<Option<Outcome>>) -> PeerAnswer {
         // A request that was dropped without a response has an unknown effect.
-        let unknown = |_| Some(Err(Refusal::Unknown(UNANSWERED.into())));
+        let unknown = |_| Some(Err(Failure::Unknown(UNANSWERED.into())));
         let Some(outcome) = replied.await.unwrap_or_else(unknown) else {
             return PeerAnswer::NotServed;
         };
@@ -157,7 +157,7 @@ impl<N: Send + Sync> Router<N> {
         let share = header_bytes / writes.len().max(1);
         let arrived = Instant::now();
         let start = |pass: &mut Pass, write: BatchedWrite| {
-            // An entry has the time of its first write, so apply cannot detect every late copy.
+            // An entry has the time of its first write, so apply cannot detect every late attempt.
             let left = self.routing.clock.time_until(write.id.deadline);
             let left = left.filter(|_| !sabotage::on(Sabotage::LateApplied));
             let budget =
@@ -171,7 +171,7 @@ impl<N: Send + Sync> Router<N> {
                 ..Request::new(write.request, write.caller, arrived)
             };
             let (peer, result) = oneshot::channel();
-            self.start_copy(pass, Arc::new(request), CopyOrigin::Peer(peer));
+            self.start_attempt(pass, Arc::new(request), AttemptOrigin::Peer(peer));
             result
         };
         let Some(pass) = self.passes.lock().get(&from).cloned() else {
@@ -182,7 +182,7 @@ impl<N: Send + Sync> Router<N> {
         let pacer = &self.routing.limits.pacer;
         if let Some(ClientRequest::Send(_)) = writes.first().map(|write| &write.request) {
             let budget = pacer.sends(SendOrigin::Peer);
-            budget.turn().await;
+            budget.wait().await;
             let sizes = writes.iter().map(|write| write.request.body().len());
             budget.count(writes.len(), sizes.sum());
             for write in &writes {
@@ -193,7 +193,7 @@ impl<N: Send + Sync> Router<N> {
                 }
             }
         }
-        pacer.turn(Priority::High).await;
+        pacer.wait(Priority::High).await;
         if !pass.admit_batch(id, number) {
             return PeerAnswer::NotServed;
         }
@@ -208,7 +208,7 @@ impl<N: Send + Sync> Router<N> {
         drop(pass);
         let mut results = Vec::with_capacity(started.len());
         for result in started {
-            let lost = |_| CopyResult::Lost(UNANSWERED.into());
+            let lost = |_| AttemptResult::Lost(UNANSWERED.into());
             results.push(result.await.unwrap_or_else(lost));
         }
         PeerAnswer::Batch(results, self.routing.applied_point())

@@ -2,7 +2,7 @@
 //! requires.
 //!
 //! Pops and actions take the same path to the leader. A pop may be forwarded again, because apply
-//! recognizes its copies. An action is never repeated.
+//! recognizes its attempts. An action is never repeated.
 //!
 //! # Monotonic reads
 //!
@@ -44,10 +44,10 @@ mod parked;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::{Cause, ClientChannel, ClientResponse, Outcome, Refusal, Responder};
+use quorumlog_api::{Cause, ClientChannel, ClientResponse, Failure, Outcome, Responder};
 use quorumlog_limits::{Exceeded, Permit, ResponseMemory, UNRESERVED_BYTES_MAX};
 use quorumlog_protocol::access::Users;
-use quorumlog_raft::{CallError, NodeId, Refusal as LogRefusal, View, WriteKind};
+use quorumlog_raft::{CallError, NodeId, Refusal, View, WriteKind};
 use quorumlog_runtime::poll_once;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_runtime::tasks::detach;
@@ -92,11 +92,11 @@ struct PendingRead<N: 'static> {
     /// For a long poll, its share of `maxLongPollBytes`, or the reason why it may not wait.
     poll_permit: Option<Result<Permit, Exceeded>>,
     user_changes: UserChanges,
-    attempt: ReadHistory,
+    history: ReadHistory,
     /// The reason why forwarding has failed last.
     failure: Option<String>,
-    /// Whether a leader may have served a copy whose response this node does not have.
-    has_lost_copy: bool,
+    /// Whether a leader may have served an attempt whose response this node does not have.
+    has_lost_attempt: bool,
     /// The size of the leader's last response, if it was dropped for a lack of memory.
     dropped_bytes: Option<usize>,
     /// The Raft view, once the request waits.
@@ -137,7 +137,7 @@ impl<N: Send + Sync> Router<N> {
             poll_permit: self.admit_poll(&mut request),
             // An action that has begun cannot be denied any more.
             user_changes: user_changes.filter(|_| !endpoint.is_action()),
-            attempt: ReadHistory {
+            history: ReadHistory {
                 is_forwarded,
                 ..ReadHistory::default()
             },
@@ -147,11 +147,12 @@ impl<N: Send + Sync> Router<N> {
             reply_to,
             permit: None,
             failure: None,
-            has_lost_copy: false,
+            has_lost_attempt: false,
             dropped_bytes: None,
             view: None,
         });
         let mut work = Box::pin(read.serve());
+        // A forwarded read has not passed the pacer, and a flood of them would delay the lease.
         if !is_forwarded && poll_once(&mut work).is_ready() {
             return;
         }
@@ -181,7 +182,7 @@ impl<N: Send + Sync> Router<N> {
     }
 
     /// Checks that this node can serve a request with `placement` as the leader.
-    fn gate(&self, placement: Placement, request: &Request) -> Result<(), LogRefusal> {
+    fn gate(&self, placement: Placement, request: &Request) -> Result<(), Refusal> {
         let routing = &self.routing;
         match placement {
             Placement::Leader => routing.gate_for(WriteKind::State, &request.body).map(drop),
@@ -191,7 +192,7 @@ impl<N: Send + Sync> Router<N> {
         }
     }
 
-    fn node_state(&self, gate: LogRefusal) -> NodeState {
+    fn node_state(&self, gate: Refusal) -> NodeState {
         let routing = &self.routing;
         let verdict = routing.verdict();
         NodeState {
@@ -227,7 +228,7 @@ impl<N: Send + Sync> PendingRead<N> {
     /// and after an error it waits for 3 s.
     async fn read_until_shutdown(&mut self) -> Served {
         let router = self.router.clone();
-        let stopping = || Served::Here(Err(Refusal::Busy("this node is stopping".into())));
+        let stopping = || Served::Here(Err(Failure::Busy("this node is stopping".into())));
         tokio::select! {
             biased;
             () = router.routing.stopping() => stopping(),
@@ -271,7 +272,9 @@ impl<N: Send + Sync> PendingRead<N> {
                 let group = &self.router.routing.group;
                 gate = gate.and(group.lease_read());
                 let lacks_lease =
-                    |gate: &Result<(), _>| matches!(gate, Err(LogRefusal::NoLease { .. }));
+                    |gate: &Result<(), _>| matches!(gate, Err(Refusal::NoLease { .. }));
+                // A leader on a bad link seldom has a read lease, and could never be told to
+                // resign.
                 if self.endpoint.accepts_write_lease
                     && lacks_lease(&gate)
                     && !lacks_lease(&group.gate(WriteKind::Reclaim))
@@ -291,10 +294,10 @@ impl<N: Send + Sync> PendingRead<N> {
 
     /// Performs the next step of a read that this node cannot serve as the leader. Returns `None`
     /// if another step must follow.
-    async fn step(&mut self, gate: LogRefusal) -> Option<Served> {
-        self.attempt.is_late = Instant::now() >= self.request.deadline;
+    async fn step(&mut self, gate: Refusal) -> Option<Served> {
+        self.history.is_late = Instant::now() >= self.request.deadline;
         let state = self.router.node_state(gate);
-        match next_read_step(self.endpoint.placement(), &state, self.attempt) {
+        match next_read_step(self.endpoint.placement(), &state, self.history) {
             ReadStep::ServeHere => return self.serve_here(false).await,
             ReadStep::Forward(leader) => return self.forward(leader).await,
             ReadStep::ReturnToPeer => return Some(Served::ReturnedToPeer),
@@ -305,7 +308,7 @@ impl<N: Send + Sync> PendingRead<N> {
                 return Some(Served::Here(known.ok_or_else(|| self.refusal(state.gate))));
             }
             ReadStep::CatchUp => {
-                self.attempt.has_caught_up = Some(self.router.routing.catches_up().await);
+                self.history.has_caught_up = Some(self.router.routing.catches_up().await);
             }
             ReadStep::Wait => {
                 if let Err(refusal) = self.admit() {
@@ -315,19 +318,19 @@ impl<N: Send + Sync> PendingRead<N> {
                     .view
                     .get_or_insert_with(|| self.router.routing.group.view());
                 wait_for_change(view, RETRY_INTERVAL).await;
-                self.attempt.has_failed = false;
+                self.history.has_failed = false;
             }
         }
         None
     }
 
     /// Returns the reason why no leader has served the request.
-    fn refusal(&self, gate: LogRefusal) -> Refusal {
-        let failure = self.failure.clone().filter(|_| self.attempt.has_failed);
+    fn refusal(&self, gate: Refusal) -> Failure {
+        let failure = self.failure.clone().filter(|_| self.history.has_failed);
         let routing = &self.router.routing;
         match (gate, failure) {
-            (_, Some(why)) => routing.diagnose(Refusal::Busy(why), self.request.arrived),
-            (LogRefusal::NotLeader { .. } | LogRefusal::NotReady, _) => self.router.no_leader(),
+            (_, Some(why)) => routing.diagnose(Failure::Busy(why), self.request.arrived),
+            (Refusal::NotLeader { .. } | Refusal::NotReady, _) => self.router.no_leader(),
             (gate, _) => gate.into(),
         }
     }
@@ -346,10 +349,11 @@ impl<N: Send + Sync> PendingRead<N> {
             () = caller_gone(request, &mut self.reply_to) => return Some(Served::ClientGone),
         };
         let placement = endpoint.placement();
+        // The lease may have expired during the handler, and another leader changed the state.
         let is_fresh =
             || endpoint.is_action() || (was_fresh && router.gate(placement, request).is_ok());
-        let lacks_item = matches!(outcome, Err(Refusal::NotHere(_)));
-        match after_read(placement, self.attempt.is_forwarded, lacks_item, is_fresh) {
+        let lacks_item = matches!(outcome, Err(Failure::NotHere(_)));
+        match after_read(placement, self.history.is_forwarded, lacks_item, is_fresh) {
             AfterRead::Respond => Some(Served::Here(outcome)),
             AfterRead::ReturnToPeer => Some(Served::ReturnedToPeer),
             AfterRead::Merge(merge) => Some(self.merge(merge, outcome).await),
@@ -362,7 +366,7 @@ impl<N: Send + Sync> PendingRead<N> {
                 },
             ),
             AfterRead::AskLeader => {
-                self.attempt.lacks_item = true;
+                self.history.lacks_item = true;
                 None
             }
             AfterRead::Repeat => None,
@@ -441,7 +445,7 @@ impl<N: Send + Sync> PendingRead<N> {
 
     /// Counts the request against the forwarding limits, unless it is already counted. Long polls
     /// have their own limit, or idle consumers would use up the queued reads in every election.
-    fn admit(&mut self) -> Result<(), Refusal> {
+    fn admit(&mut self) -> Result<(), Failure> {
         if self.permit.is_none() && !self.is_admitted_poll() {
             self.permit = Some(self.router.routing.forwarding.admit(&self.request)?);
         }
@@ -455,11 +459,12 @@ impl<N: Send + Sync> PendingRead<N> {
 
     /// Forwards the request to `leader`. Returns `None` if another step must follow.
     async fn forward(&mut self, leader: NodeId) -> Option<Served> {
+        assert!(!self.history.is_forwarded, "a request takes one hop");
         if let Err(refusal) = self.admit() {
             return Some(Served::Here(Err(refusal)));
         }
         // The filter may have changed during a wait for the leader.
-        if !self.has_lost_copy && self.request.has_outdated_filter() {
+        if !self.has_lost_attempt && self.request.has_outdated_filter() {
             return Some(self.unmoved());
         }
         let router = self.router.clone();
@@ -467,6 +472,7 @@ impl<N: Send + Sync> PendingRead<N> {
         let is_action = self.endpoint.is_action();
         tokio::select! {
             biased;
+            // No election replaces a master, so the read would wait for its whole deadline.
             () = router.routing.loses_master(), if !is_action => None,
             // The leader would otherwise read the disk, or pop messages, for a client that is gone.
             () = closed(client.as_deref()), if !is_action => Some(Served::ClientGone),
@@ -524,15 +530,15 @@ impl<N: Send + Sync> PendingRead<N> {
 
     /// Makes the next call a new request for the leader, after an empty response.
     fn renew_id(&mut self) {
-        // Only a pop with the same id can recover the messages of a lost copy.
-        if !self.has_lost_copy {
+        // Only a pop with the same id can recover the messages of a lost attempt.
+        if !self.has_lost_attempt {
             self.request.forwarded_id = None;
         }
     }
 
     fn record_failure(&mut self, leader: NodeId, why: &str) {
         self.failure = Some(format!("{}: {why}", self.router.routing.names.of(leader)));
-        self.attempt.has_failed = true;
+        self.history.has_failed = true;
     }
 
     /// Returns the leader's outcome, or the reason why the request may be forwarded again.
@@ -544,21 +550,23 @@ impl<N: Send + Sync> PendingRead<N> {
         let read_index = forwarding.monotonic_read_index();
         let call = forwarding.ask_leader(leader, &self.request, self.request.deadline + wait);
         // The flag stays set if this future is dropped.
-        let had_lost_copy = std::mem::replace(&mut self.has_lost_copy, true);
+        let had_lost_attempt = std::mem::replace(&mut self.has_lost_attempt, true);
+        debug_assert!(!(is_action && had_lost_attempt), "a repeated action");
         let response = call.await;
-        self.has_lost_copy = had_lost_copy || matches!(response, Err(CallError::NoAnswer(_)));
+        self.has_lost_attempt = had_lost_attempt || matches!(response, Err(CallError::NoAnswer(_)));
         let (outcome, applied) = match response {
             Ok(Some(served)) => served,
             Ok(None) => return Err("the node is not ready to serve requests".into()),
+            // A repetition could execute the action twice.
             Err(CallError::NoAnswer(why)) if is_action => {
                 let why = format!("{} did not answer: {why}", routing.names.of(leader));
-                return Ok(Err(Refusal::Unknown(why)));
+                return Ok(Err(Failure::Unknown(why)));
             }
             Err(CallError::NotSent(why) | CallError::NoAnswer(why)) => return Err(why),
         };
         // The response would violate monotonic reads. It comes from a deposed leader.
         if applied < read_index && !is_action {
-            self.has_lost_copy = true;
+            self.has_lost_attempt = true;
             return Err("the node has older state than this node has already served".into());
         }
         // Raise the monotonic read index before responding: the client's next read may be local.
@@ -568,35 +576,37 @@ impl<N: Send + Sync> PendingRead<N> {
 
     fn end(self: Box<Self>, served: Served) {
         // The forwarding node looks for the next leader, and refuses if it finds none.
-        let may_return = self.attempt.is_forwarded && !self.endpoint.is_action();
+        let may_return = self.history.is_forwarded && !self.endpoint.is_action();
         let may_have_popped =
-            self.has_lost_copy && self.is_pop() && !sabotage::on(Sabotage::LostPopRefused);
+            self.has_lost_attempt && self.is_pop() && !sabotage::on(Sabotage::LostPopRefused);
         let outcome = match served {
-            Served::Here(Err(refusal)) | Served::Elsewhere(Err(refusal)) if may_have_popped => {
-                Some(Err(Refusal::Unknown(
-                    self.failure.clone().unwrap_or_else(|| refusal.to_string()),
+            // A lost attempt may have hidden messages, which a refusal would deny.
+            Served::Here(Err(failure)) | Served::Elsewhere(Err(failure)) if may_have_popped => {
+                Some(Err(Failure::Unknown(
+                    self.failure.clone().unwrap_or_else(|| failure.to_string()),
                 )))
             }
             // A long poll is exempt, or every idle consumer would get an error after a failover.
             Served::Here(Ok(response)) | Served::Elsewhere(Ok(response))
                 if may_have_popped && response.is_empty() && !self.is_admitted_poll() =>
             {
-                Some(Err(Refusal::Unknown(
+                Some(Err(Failure::Unknown(
                     self.failure.clone().unwrap_or_default(),
                 )))
             }
             Served::ClientGone => return,
             Served::ReturnedToPeer => None,
             // Only the node of the client can know an offset that the leader no longer has.
-            Served::Elsewhere(Err(refusal)) if refusal.cause() == Some(Cause::OffsetNotFound) => {
-                (self.endpoint.refuse)(&self.router.node, &self.request, refusal)
+            Served::Elsewhere(Err(failure)) if failure.cause() == Some(Cause::OffsetNotFound) => {
+                (self.endpoint.refuse)(&self.router.node, &self.request, failure)
             }
             Served::Elsewhere(outcome) => Some(self.unless_poll_was_cut(outcome)),
             Served::Here(outcome) => match self.unless_poll_was_cut(last_resort(outcome)) {
                 Ok(response) => Some(Ok(response)),
-                Err(refusal) if may_return && refusal.is_retryable() => None,
-                Err(refusal) => {
-                    match (self.endpoint.refuse)(&self.router.node, &self.request, refusal) {
+                // The client would see the error of a deposed leader, although its successor works.
+                Err(failure) if may_return && failure.is_retryable() => None,
+                Err(failure) => {
+                    match (self.endpoint.refuse)(&self.router.node, &self.request, failure) {
                         None => return,
                         outcome => outcome,
                     }
@@ -631,7 +641,7 @@ impl<N: Send + Sync> PendingRead<N> {
 /// Returns the outcome of a read whose item no other node has.
 fn last_resort(outcome: Outcome) -> Outcome {
     match outcome {
-        Err(Refusal::NotHere(outcome)) => *outcome,
+        Err(Failure::NotHere(outcome)) => *outcome,
         outcome => outcome,
     }
 }
@@ -660,7 +670,7 @@ async fn revoked<N>(
     endpoint: &Endpoint<N>,
     request: &Request,
     user_changes: &mut UserChanges,
-) -> Refusal {
+) -> Failure {
     while let Some(changes) = user_changes
         && changes.changed().await.is_ok()
     {

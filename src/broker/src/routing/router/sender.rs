@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorumlog_api::Refusal;
+use quorumlog_api::Failure;
 use quorumlog_limits::Pacer;
 use quorumlog_raft::{CallError, NodeId, View};
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -17,10 +17,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::pass::Pass;
 use super::shape::Shape;
 use super::state::{Router, begin};
-use super::writes::CopyOrigin;
+use super::writes::AttemptOrigin;
 use crate::routing::forwarding::wire::{self, OpenPass};
 use crate::routing::request::Request;
-use crate::routing::stream::{CopyResult, PassId, Stall};
+use crate::routing::stream::{AttemptResult, PassId, Stall};
 use crate::routing::{Routing, wait_for_change};
 
 /// The interval at which open writes expire, and at which a pass is tried again while writes wait.
@@ -47,7 +47,10 @@ impl<N: Send + Sync> Sender<N> {
         loop {
             let (leader, term) = leadership_of(&view.borrow_and_update());
             // A refusal during the takeover would report missing replicas while a majority works.
-            if leader.is_some() && led_term.replace(term) != Some(term) {
+            if leader.is_some()
+                && led_term.replace(term) != Some(term)
+                && !sabotage::on(Sabotage::TakeoverRefuses)
+            {
                 routing.stream.restart_holds();
             }
             // Without a leader, this node's own gate supplies the reason.
@@ -84,10 +87,10 @@ impl<N: Send + Sync> Sender<N> {
             sleep(OPENS_WITHIN).await;
             let why = format!("{} does not respond", router.routing.names.of(leader));
             loop {
-                let slow = Refusal::Busy(why.clone());
+                let slow = Failure::Busy(why.clone());
                 match router.routing.diagnose(slow, Instant::now()) {
                     // The leader works, so the writes may wait until their deadlines.
-                    Refusal::Busy(_) => stream.expire(Instant::now(), None),
+                    Failure::Busy(_) => stream.expire(Instant::now(), None),
                     shortage => router.expire_writes(Stall::new(shortage)),
                 }
                 sleep(TICK).await;
@@ -125,7 +128,7 @@ impl<N: Send + Sync> Sender<N> {
                 detach(async move {
                     sleep_until(write.deadline()).await;
                     let why = "the group no longer has this node's session";
-                    write.respond(Err(Refusal::Unknown(why.into())));
+                    write.respond(Err(Failure::Unknown(why.into())));
                 });
             }
         }
@@ -146,22 +149,22 @@ impl<N: Send + Sync> Sender<N> {
         let stream = &routing.stream;
         let is_local = leader == routing.node();
         let mut pass = Pass::new(id);
-        let mut copies = Vec::new();
+        let mut attempts = Vec::new();
         let mut tick = pin!(sleep(Duration::ZERO));
         let mut busy = Duration::ZERO;
         stream.begin_pass(routing.group.view().borrow().term, is_local);
         loop {
             let woken = Instant::now();
-            if !stream.take(woken, routing.clock.now(), &mut copies) {
+            if !stream.take(woken, routing.clock.now(), &mut attempts) {
                 break;
             }
             let begun = Instant::now();
             if is_local {
-                for request in copies.drain(..) {
-                    router.start_copy(&mut pass, request, CopyOrigin::ThisNode(id));
+                for request in attempts.drain(..) {
+                    router.start_attempt(&mut pass, request, AttemptOrigin::ThisNode(id));
                 }
             } else {
-                self.forward(leader, &mut pass, &mut copies);
+                self.forward(leader, &mut pass, &mut attempts);
             }
             let ended = Instant::now();
             busy += ended - begun;
@@ -186,13 +189,14 @@ impl<N: Send + Sync> Sender<N> {
         stream.expire(Instant::now(), None);
     }
 
-    /// Starts one call for each batch of `copies`, in order.
-    fn forward(&self, leader: NodeId, pass: &mut Pass, copies: &mut Vec<Arc<Request>>) {
-        let shape_of = |copy: &Arc<Request>| Shape::of(copy, self.router.endpoint_of(copy));
-        while let Some(length) = Shape::first_batch(copies.iter().map(shape_of)) {
+    /// Starts one call for each batch of `attempts`, in order.
+    fn forward(&self, leader: NodeId, pass: &mut Pass, attempts: &mut Vec<Arc<Request>>) {
+        let shape_of =
+            |attempt: &Arc<Request>| Shape::of(attempt, self.router.endpoint_of(attempt));
+        while let Some(length) = Shape::first_batch(attempts.iter().map(shape_of)) {
             let router = self.router.clone();
             let id = pass.id;
-            let batch: Vec<_> = copies.drain(..length).collect();
+            let batch: Vec<_> = attempts.drain(..length).collect();
             match wire::encode_batch(id, pass.batches, &batch) {
                 Ok(call) => {
                     pass.batches += 1;
@@ -208,7 +212,7 @@ impl<N: Send + Sync> Sender<N> {
                     });
                 }
                 Err(too_large) => {
-                    let results = vec![CopyResult::NotProposed(Err(too_large)); length];
+                    let results = vec![AttemptResult::NotProposed(Err(too_large)); length];
                     router.record_all(id, &batch, results);
                 }
             }
@@ -217,7 +221,7 @@ impl<N: Send + Sync> Sender<N> {
 }
 
 impl<N: Send + Sync> Router<N> {
-    fn record_all(&self, pass: PassId, batch: &[Arc<Request>], mut results: Vec<CopyResult>) {
+    fn record_all(&self, pass: PassId, batch: &[Arc<Request>], mut results: Vec<AttemptResult>) {
         if sabotage::on(Sabotage::BatchResultsShifted) {
             // Fault injection: gives each write the result of its neighbour.
             results.rotate_left(1);
@@ -250,21 +254,27 @@ fn leadership_of(view: &View) -> (Option<NodeId>, u64) {
 
 fn unsent(leader: &str, error: &CallError) -> Stall {
     let (CallError::NotSent(why) | CallError::NoAnswer(why)) = error;
-    Stall::new(Refusal::Busy(format!("{leader}: {why}")))
+    Stall::new(Failure::Busy(format!("{leader}: {why}")))
 }
 
-/// Returns the result of the copies of a failed call, whose first write has `arrived` at this node.
-fn failure(routing: &Routing, leader: NodeId, error: &CallError, arrived: Instant) -> CopyResult {
+/// Returns the result of the attempts of a failed call, whose first write has `arrived` at this
+/// node.
+fn failure(
+    routing: &Routing,
+    leader: NodeId,
+    error: &CallError,
+    arrived: Instant,
+) -> AttemptResult {
     let leader = &routing.names.of(leader);
     match error {
         // Fault injection: refuses a write that the leader may have committed.
         CallError::NoAnswer(_) if sabotage::on(Sabotage::UnansweredRefused) => {
-            CopyResult::NotProposed(Err(Refusal::NotLeader { leader: None }))
+            AttemptResult::NotProposed(Err(Failure::NotLeader { leader: None }))
         }
         CallError::NoAnswer(why) => {
-            let unknown = Refusal::Unknown(format!("{leader} did not answer: {why}"));
-            CopyResult::Lost(routing.diagnose(unknown, arrived).to_string())
+            let unknown = Failure::Unknown(format!("{leader} did not answer: {why}"));
+            AttemptResult::Lost(routing.diagnose(unknown, arrived).to_string())
         }
-        CallError::NotSent(_) => CopyResult::Returned(Some(unsent(leader, error))),
+        CallError::NotSent(_) => AttemptResult::Returned(Some(unsent(leader, error))),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use quorumlog_api::{ClientResponse, Outcome, Refusal};
+use quorumlog_api::{ClientResponse, Failure, Outcome};
 use quorumlog_raft::NodeId;
 use quorumlog_runtime::poll_once;
 use quorumlog_runtime::tasks::detach;
@@ -55,7 +55,7 @@ pub struct Router<N: 'static> {
     /// The latest pass that each peer has opened at this node.
     pub(super) passes: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<Pass>>>>,
     /// The time at which the handlers of large writes are back within their share of the time.
-    pub(super) rests_until: Mutex<tokio::time::Instant>,
+    pub(super) delayed_until: Mutex<tokio::time::Instant>,
     /// A lock that is held from the validation of an offset commit until the commit is queued.
     pub(super) committing_offset: Mutex<()>,
     pub(super) pauses: Arc<Pauses>,
@@ -96,16 +96,16 @@ impl<N: Send + Sync> Router<N> {
     }
 
     /// Names the cause of a failed login.
-    pub(crate) fn explain_login(&self, refusal: Refusal) -> Refusal {
+    pub(crate) fn explain_login(&self, refusal: Failure) -> Failure {
         self.routing.explain_missing_state(refusal)
     }
 
-    pub(super) fn no_leader(&self) -> Refusal {
+    pub(super) fn no_leader(&self) -> Failure {
         if self.routing.group.is_blocked_by_witness() {
-            return Refusal::NoQuorum(Refusal::WitnessFull.to_string());
+            return Failure::NoQuorum(Failure::WitnessFull.to_string());
         }
         let title = self.routing.names.leader_title();
-        Refusal::NoQuorum(format!("no {title} became available in time"))
+        Failure::NoQuorum(format!("no {title} became available in time"))
     }
 }
 

@@ -3,10 +3,10 @@
 //! The leader runs the handlers of a pass and proposes their writes in the order of arrival. It
 //! holds nothing: if it cannot take a write now, it returns that write and the rest of the pass.
 //!
-//! An earlier copy of a retry may be in the log, and may have changed what the handler sees. A
-//! retry therefore gets no response without apply. If its handler refuses it or finds nothing to
-//! do, the leader proposes an empty operation with its number. It does the same if it has no valid
-//! lease, because another leader may have changed the state.
+//! The first attempt of a retried write may be in the log, and may have changed what the handler
+//! sees. A retry therefore gets no response without apply. If its handler refuses it or finds
+//! nothing to do, the leader proposes an empty operation with its number. It does the same if it
+//! has no valid lease, because another leader may have changed the state.
 //!
 //! The handlers of a pass run in a row, and their time grows with the size of a request. The leader
 //! therefore delays the results of large writes until their handlers are within a share of its
@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use quorumlog_api::{AckStatus, ClientRequest, Outcome, REPLY_WITHIN, Refusal, RequestKind};
+use quorumlog_api::{AckStatus, ClientRequest, Failure, Outcome, REPLY_WITHIN, RequestKind};
 use quorumlog_limits::{Pacer, Permit};
-use quorumlog_raft::{NodeId, Refusal as LogRefusal, WriteKind};
+use quorumlog_raft::{NodeId, Refusal, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_runtime::tasks::detach;
 use quorumlog_store::{Command, CommandOutcome, Numbered, WriteOutcome};
@@ -34,7 +34,7 @@ use crate::routing::endpoint::{Endpoint, Finish, Handler, Prepared};
 use crate::routing::forwarding::wire::{OpenPass, OpenedPass};
 use crate::routing::proposer::Written;
 use crate::routing::request::{Request, SMALL_WRITE_BYTES};
-use crate::routing::stream::{CopyResult, PassId, Stall};
+use crate::routing::stream::{AttemptResult, PassId, Stall};
 use crate::routing::write::{Change, Write};
 
 /// The size in bytes above which a batch or a command is prepared outside the runtime.
@@ -45,19 +45,19 @@ const LARGE_TIME_FRACTION: u32 = 4;
 /// heartbeats and a reconnect. All writes of their node wait too, so later sends are refused.
 const REPLICAS_GRACE: Duration = Duration::from_millis(50);
 
-/// The node that awaits the result of a copy.
-pub(super) enum CopyOrigin {
+/// The node that awaits the result of an attempt.
+pub(super) enum AttemptOrigin {
     ThisNode(PassId),
-    Peer(oneshot::Sender<CopyResult>),
+    Peer(oneshot::Sender<AttemptResult>),
 }
 
-/// One copy of a write at the leader.
+/// One attempt of a write at the leader.
 struct WriteAttempt<N: 'static> {
     router: Arc<Router<N>>,
     endpoint: &'static Endpoint<N>,
     finish: Finish<N>,
     request: Arc<Request>,
-    origin: CopyOrigin,
+    origin: AttemptOrigin,
     /// Whether the write is admitted only because a protected group drains a full disk.
     is_draining: bool,
     /// A large write's share of the write queue.
@@ -66,10 +66,10 @@ struct WriteAttempt<N: 'static> {
     /// local request that can be redundant. A peer could lose the response to a skipped write, and
     /// its retry would then be overtaken.
     was_idle: bool,
-    /// The handler's response, which holds if apply finds that no earlier copy has taken effect.
+    /// The handler's response, which holds if apply finds that no earlier attempt has taken effect.
     fallback: Option<Box<Outcome>>,
     /// The earliest time of the result, if the handler has taken long.
-    rests_until: Option<Instant>,
+    delayed_until: Option<Instant>,
 }
 
 impl<N: Send + Sync> Router<N> {
@@ -87,6 +87,7 @@ impl<N: Send + Sync> Router<N> {
         if let Admission::Wait(stall) = self.admission(gate, from == routing.node()) {
             return Err(stall);
         }
+        // A delayed request of an earlier process would otherwise end the current session.
         if replaces != Some(id) && routing.store.session_of(from) == replaces {
             let node = from;
             let begun = Instant::now();
@@ -95,13 +96,14 @@ impl<N: Send + Sync> Router<N> {
                 .proposer
                 .command(begun + REPLY_WITHIN, &command)
                 .await;
-            let opened = opened.map_err(|refusal| match refusal {
+            let opened = opened.map_err(|failure| match failure {
                 // No write has been sent, so the refusal of the waiting writes is definite.
-                Refusal::Unknown(why) => Refusal::Busy(why),
+                Failure::Unknown(why) => Failure::Busy(why),
                 refusal => refusal,
             });
             opened.map_err(|refusal| Stall::new(routing.diagnose(refusal, begun)))?;
         }
+        // Without this wait, every new leader would refuse sends until its first heartbeats return.
         let is_new_shortage = |(_, since)| since < REPLICAS_GRACE;
         while routing.acks.check().is_err_and(is_new_shortage) {
             sleep(REPLICAS_GRACE / 10).await;
@@ -112,7 +114,7 @@ impl<N: Send + Sync> Router<N> {
         })
     }
 
-    fn admission(&self, gate: Result<(), LogRefusal>, is_local: bool) -> Admission {
+    fn admission(&self, gate: Result<(), Refusal>, is_local: bool) -> Admission {
         // After a pause of this process, another leader may work. The writes wait for its news.
         let hold = match gate.is_err() && self.routing.group.has_just_resumed() {
             true => Duration::MAX,
@@ -121,12 +123,12 @@ impl<N: Send + Sync> Router<N> {
         admit_write(gate, is_local, hold, || self.no_leader())
     }
 
-    /// Runs the handler of the next copy of `pass`, and proposes its write.
-    pub(super) fn start_copy(
+    /// Runs the handler of the next attempt of `pass`, and proposes its write.
+    pub(super) fn start_attempt(
         self: &Arc<Self>,
         pass: &mut Pass,
         request: Arc<Request>,
-        origin: CopyOrigin,
+        origin: AttemptOrigin,
     ) {
         let endpoint = self.endpoint_of(&request);
         let (Handler::Write(kind, _, finish) | Handler::ReadThenWrite(kind, _, finish)) =
@@ -150,13 +152,15 @@ impl<N: Send + Sync> Router<N> {
             origin,
             _permit: None,
             fallback: None,
-            rests_until: None,
+            delayed_until: None,
         };
         let admitted = match self.admission(gate.map(drop), is_local) {
             Admission::Wait(stall) => return attempt.give_back(Some(stall), Some(pass)),
+            // This write would overtake the returned one, and break the order of its connection.
             _ if pass.is_broken => return attempt.give_back(None, None),
             Admission::Refuse(refusal) => Err(refusal),
             Admission::Open if is_local => Ok(()),
+            // The forwarding node may not know yet that the user has lost the right.
             Admission::Open => endpoint.audience.admit(&attempt.request, self.authorizer()),
         };
         match endpoint.handler {
@@ -171,7 +175,7 @@ impl<N: Send + Sync> Router<N> {
                     admitted?;
                     prepare(node, request).await
                 };
-                let late = |_| Refusal::Busy("the request timed out while it read the disk".into());
+                let late = |_| Failure::Busy("the request timed out while it read the disk".into());
                 let prepared = timeout_at(request.deadline, prepared).await;
                 attempt.propose(prepared.map_err(late).flatten(), None);
             }),
@@ -185,7 +189,7 @@ impl<N: Send + Sync> WriteAttempt<N> {
     fn prepare_and_propose(
         mut self,
         pass: &mut Pass,
-        prepare: impl FnOnce(&Request) -> Result<Prepared, Refusal>,
+        prepare: impl FnOnce(&Request) -> Result<Prepared, Failure>,
     ) {
         // The body of a single message is only copied.
         let bytes = match &self.request.body {
@@ -196,10 +200,10 @@ impl<N: Send + Sync> WriteAttempt<N> {
         let work = move || {
             let prepared = prepare(&self.request);
             if let Some(begun) = begun {
-                let mut until = self.router.rests_until.lock();
-                let rested = begun.max(*until) + begun.elapsed() * LARGE_TIME_FRACTION;
-                *until = rested.min(begun + REPLY_WITHIN / 4);
-                self.rests_until = Some(self.request.deadline.min(*until));
+                let mut until = self.router.delayed_until.lock();
+                let earliest = begun.max(*until) + begun.elapsed() * LARGE_TIME_FRACTION;
+                *until = earliest.min(begun + REPLY_WITHIN / 4);
+                self.delayed_until = Some(self.request.deadline.min(*until));
             }
             self.propose(prepared, Some(pass));
         };
@@ -211,24 +215,27 @@ impl<N: Send + Sync> WriteAttempt<N> {
     }
 
     /// Submits the handler's write to the proposer. `pass` is `None` for an unordered write.
-    fn propose(mut self, prepared: Result<Prepared, Refusal>, pass: Option<&mut Pass>) {
+    fn propose(mut self, prepared: Result<Prepared, Failure>, pass: Option<&mut Pass>) {
         let needs_entry = match &prepared {
             Ok(Prepared::Write(_)) => false,
             // The earlier recall of the message may not be on enough replicas yet.
             Ok(_) if self.endpoint.kind == RequestKind::Recall => true,
             // A refusal without a cause in the request says nothing about the state.
             Err(refusal) if refusal.cause().is_none() => false,
+            // Without a lease, a newer leader may have changed the state that the handler saw.
             _ => {
                 self.router.routing.group.lease_read().is_err()
                     && !sabotage::on(Sabotage::ResponseWithoutLease)
             }
         };
         let checked = match prepared {
+            // A write that is still in flight could change the value that this one repeats.
             Ok(Prepared::Write(write)) if write.is_redundant && self.is_alone(pass.as_deref()) => {
                 let done = WriteOutcome::Command(CommandOutcome::Done);
                 Err((self.finish)(&self.router.node, &self.request, done))
             }
             Ok(Prepared::Write(write)) => match self.check_replicas(&write) {
+                // A refusal would turn each reconnect of a replica into failed sends.
                 Err((refusal, since)) if since < REPLICAS_GRACE => {
                     return self.give_back(Some(Stall::new(refusal)), pass);
                 }
@@ -239,21 +246,23 @@ impl<N: Send + Sync> WriteAttempt<N> {
             Err(refusal) => Err(Err(refusal)),
         };
         let write = match checked {
+            // With its own kind, the gate of the log would refuse the write that frees the disk.
             Ok(write) if self.is_draining => Write {
                 kind: WriteKind::Reclaim,
                 ..write
             },
             Ok(write) => write,
-            // An earlier copy of a retry may be committed, which would make a refusal false. Only
-            // apply knows, so an empty write with the same number takes the place of this one.
+            // An earlier attempt of a retry may be committed, which would make a refusal false.
+            // Only apply knows, so an empty write with the same number takes the place of this one.
             Err(outcome) if self.request.is_retry || needs_entry => {
+                assert!(self.fallback.is_none(), "an attempt is proposed once");
                 self.fallback = Some(Box::new(outcome));
                 let waits = matches!(self.endpoint.kind, RequestKind::Send | RequestKind::Recall);
                 Change::Empty { waits }.into()
             }
-            Err(outcome) => return self.end(CopyResult::NotProposed(outcome)),
+            Err(outcome) => return self.end(AttemptResult::NotProposed(outcome)),
         };
-        let copy = Numbered {
+        let attempt = Numbered {
             id: self.request.write_id(),
             after: pass.as_ref().map(|pass| pass.last),
         };
@@ -261,9 +270,9 @@ impl<N: Send + Sync> WriteAttempt<N> {
         let lifetime = self.request.arrived..self.request.deadline;
         let is_retry = self.request.is_retry;
         let done = move |write, written| self.written(write, written);
-        let is_queued = proposer.submit(write, Some(copy), lifetime, done);
+        let is_queued = proposer.submit(write, Some(attempt), lifetime, done);
         match pass {
-            Some(pass) if is_queued => pass.last = copy.id.number,
+            Some(pass) if is_queued => pass.last = attempt.id.number,
             // The retry stays open, and its successors in this pass would overtake it.
             Some(pass) => pass.is_broken |= is_retry,
             None => {}
@@ -278,8 +287,8 @@ impl<N: Send + Sync> WriteAttempt<N> {
             && self.router.routing.group.lease_read().is_ok()
     }
 
-    /// Checks the acknowledgement policy, except for a retry, whose first copy may be committed.
-    fn check_replicas(&self, write: &Write) -> Result<(), (Refusal, Duration)> {
+    /// Checks the acknowledgement policy, except for a retry, whose first attempt may be committed.
+    fn check_replicas(&self, write: &Write) -> Result<(), (Failure, Duration)> {
         if write.waits && !self.request.is_retry {
             self.router.routing.acks.check()?;
         }
@@ -288,7 +297,7 @@ impl<N: Send + Sync> WriteAttempt<N> {
 
     /// Counts a large write against its owner's share of the write queue. A small request can cause
     /// such a write, by naming a stored message.
-    fn admit_large(&mut self, write: &Write) -> Result<(), Refusal> {
+    fn admit_large(&mut self, write: &Write) -> Result<(), Failure> {
         let counted = if self.request.is_counted {
             self.request.wire_bytes
         } else {
@@ -303,13 +312,14 @@ impl<N: Send + Sync> WriteAttempt<N> {
     }
 
     /// Names the cause of a timeout. Only the leader knows whether its followers store entries.
-    fn diagnose(&self, refusal: Refusal) -> Refusal {
-        self.router.routing.diagnose(refusal, self.request.arrived)
+    fn diagnose(&self, failure: Failure) -> Failure {
+        self.router.routing.diagnose(failure, self.request.arrived)
     }
 
-    fn written(self, write: Write, written: Result<Written, Refusal>) {
-        match written.map_err(|refusal| self.diagnose(refusal)) {
+    fn written(self, write: Write, written: Result<Written, Failure>) {
+        match written.map_err(|failure| self.diagnose(failure)) {
             Ok(Written {
+                // The effect and the statistics would otherwise count this write twice.
                 outcome: WriteOutcome::Repeated(first),
                 acknowledged,
             }) => self.applied(*first, acknowledged),
@@ -321,15 +331,16 @@ impl<N: Send + Sync> WriteAttempt<N> {
                     .count_write(write, &written.outcome);
                 self.applied(written.outcome, written.acknowledged);
             }
-            Err(Refusal::Unknown(why)) => self.end(CopyResult::Lost(why)),
-            Err(refusal @ (Refusal::Busy(_) | Refusal::TooLarge { .. }))
+            Err(Failure::Unknown(why)) => self.end(AttemptResult::Lost(why)),
+            // A retry must not get this refusal, because its earlier attempt may be committed.
+            Err(refusal @ (Failure::Busy(_) | Failure::TooLarge { .. }))
                 if !self.request.is_retry =>
             {
-                self.end(CopyResult::NotProposed(Err(refusal)));
+                self.end(AttemptResult::NotProposed(Err(refusal)));
             }
             // Apply skips the successors that the proposer has already queued.
-            Err(Refusal::Unavailable(why)) => {
-                let stall = Stall::new(self.diagnose(Refusal::Busy(why)));
+            Err(Failure::Unavailable(why)) => {
+                let stall = Stall::new(self.diagnose(Failure::Busy(why)));
                 self.give_back(Some(stall), None);
             }
             Err(refusal) => self.give_back(Some(Stall::new(refusal)), None),
@@ -340,12 +351,13 @@ impl<N: Send + Sync> WriteAttempt<N> {
     fn applied(mut self, outcome: WriteOutcome, acknowledged: AckStatus) {
         let fallback = self.fallback.take();
         let no_effect =
-            |why: &str| fallback.map_or_else(|| Err(Refusal::Busy(why.into())), |held| *held);
+            |why: &str| fallback.map_or_else(|| Err(Failure::Busy(why.into())), |held| *held);
         let outcome = match outcome {
+            // Neither outcome says whether another attempt takes effect, so neither is an answer.
             WriteOutcome::Settled | WriteOutcome::Skipped => return self.give_back(None, None),
             WriteOutcome::TooLate => {
                 let why = "the write reached the log after its deadline";
-                Err(self.diagnose(Refusal::Busy(why.into())))
+                Err(self.diagnose(Failure::Busy(why.into())))
             }
             WriteOutcome::Overtaken => no_effect("the write was overtaken by a later write"),
             WriteOutcome::Empty => no_effect("the write was interrupted, and had no effect"),
@@ -355,39 +367,47 @@ impl<N: Send + Sync> WriteAttempt<N> {
             outcome => (self.finish)(&self.router.node, &self.request, outcome),
         };
         let outcome = outcome.map(|response| response.with_status(acknowledged));
+        // The client's next request may go to a peer, which would not show the change yet.
         if self.endpoint.waits_for_peers && outcome.is_ok() {
             detach(async move {
                 let routing = &self.router.routing;
                 let index = routing.store.applied_index();
                 let applied = routing.forwarding.wait_applied(index, PEER_QUERY_TIMEOUT);
                 let _ = timeout_at(self.request.deadline, applied).await;
-                self.end(CopyResult::Applied(outcome));
+                self.end(AttemptResult::Applied(outcome));
             });
         } else {
-            self.end(CopyResult::Applied(outcome));
+            self.end(AttemptResult::Applied(outcome));
         }
     }
 
-    /// Returns the copy to its node, and breaks `pass`.
+    /// Returns the attempt to its node, and breaks `pass`.
     fn give_back(self, stall: Option<Stall>, pass: Option<&mut Pass>) {
         if let Some(pass) = pass {
             pass.is_broken = !sabotage::on(Sabotage::PassUnchecked);
         }
-        self.end(CopyResult::Returned(stall));
+        self.end(AttemptResult::Returned(stall));
     }
 
     #[expect(clippy::disallowed_methods, reason = "ends with one request")]
-    fn end(mut self, result: CopyResult) {
-        let rests = |until: &Instant| *until > Instant::now() + Pacer::SLICE;
-        if matches!(result, CopyResult::Applied(_) | CopyResult::NotProposed(_))
-            && let Some(until) = self.rests_until.take().filter(rests)
+    fn end(mut self, result: AttemptResult) {
+        let is_unproposed = matches!(result, AttemptResult::NotProposed(_));
+        assert!(
+            !(is_unproposed && self.request.is_retry),
+            "only apply answers a retry: {result:?}"
+        );
+        let is_later = |until: &Instant| *until > Instant::now() + Pacer::SLICE;
+        if matches!(
+            result,
+            AttemptResult::Applied(_) | AttemptResult::NotProposed(_)
+        ) && let Some(until) = self.delayed_until.take().filter(is_later)
         {
             detach(sleep_until(until).map(|()| self.end(result)));
             return;
         }
         let routing = &self.router.routing;
         let request = &self.request;
-        if let CopyResult::Applied(outcome) | CopyResult::NotProposed(outcome) = &result {
+        if let AttemptResult::Applied(outcome) | AttemptResult::NotProposed(outcome) = &result {
             if self.endpoint.kind == RequestKind::Send {
                 routing.stats.send_times.add(request.arrived.elapsed());
             }
@@ -397,9 +417,9 @@ impl<N: Send + Sync> WriteAttempt<N> {
         }
         let number = request.write_id().number;
         match self.origin {
-            CopyOrigin::ThisNode(pass) => routing.stream.record(pass, number, result),
-            // A peer that stopped waiting counts the copy as lost.
-            CopyOrigin::Peer(peer) => drop(peer.send(result)),
+            AttemptOrigin::ThisNode(pass) => routing.stream.record(pass, number, result),
+            // A peer that stopped waiting counts the attempt as lost.
+            AttemptOrigin::Peer(peer) => drop(peer.send(result)),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use quorumlog_api::{AckStatus, Cause, ClientResponse, Outcome, Refusal};
+use quorumlog_api::{AckStatus, Cause, ClientResponse, Failure, Outcome};
 use quorumlog_client::status::FailedSends;
 use tokio::time::Instant;
 
@@ -45,20 +45,20 @@ impl SendResult {
                 AckStatus::SlaveTimeout => SendResult::SlaveTimeout,
             },
             Ok(_) => SendResult::Ok,
-            Err(Refusal::NoQuorum(_) | Refusal::NotLeader { .. }) => SendResult::TooFewReplicas,
+            Err(Failure::NoQuorum(_) | Failure::NotLeader { .. }) => SendResult::TooFewReplicas,
             Err(
-                Refusal::DiskFull { .. }
-                | Refusal::ReplicasFull
-                | Refusal::WitnessFull
-                | Refusal::Held { .. },
+                Failure::DiskFull { .. }
+                | Failure::ReplicasFull
+                | Failure::WitnessFull
+                | Failure::Held { .. },
             ) => SendResult::DiskFull,
-            Err(Refusal::Busy(_) | Refusal::Unavailable(_) | Refusal::CatchingUp(_)) => {
+            Err(Failure::Busy(_) | Failure::Unavailable(_) | Failure::CatchingUp(_)) => {
                 SendResult::Busy
             }
-            Err(Refusal::Invalid { .. } | Refusal::NotHere(_) | Refusal::TooLarge { .. }) => {
+            Err(Failure::Invalid { .. } | Failure::NotHere(_) | Failure::TooLarge { .. }) => {
                 SendResult::Invalid
             }
-            Err(Refusal::Unknown(_)) => SendResult::Unknown,
+            Err(Failure::Unknown(_)) => SendResult::Unknown,
         }
     }
 
@@ -158,16 +158,16 @@ mod tests {
     fn every_result_other_than_send_ok_is_one_failure() {
         let no_slave = stored(AckStatus::NoSlave);
         let timeout = stored(AckStatus::SlaveTimeout);
-        let no_leader = Err(Refusal::NotLeader { leader: None });
+        let no_leader = Err(Failure::NotLeader { leader: None });
         #[rustfmt::skip]
         let table = [
             (stored(AckStatus::Replicated), "SEND_OK", None),
             (no_slave, "SLAVE_NOT_AVAILABLE", Some(("slave_not_available", true))),
             (timeout, "FLUSH_SLAVE_TIMEOUT", Some(("flush_slave_timeout", true))),
-            (Err(Refusal::Unknown("x".into())), "UNKNOWN", Some(("unknown", true))),
+            (Err(Failure::Unknown("x".into())), "UNKNOWN", Some(("unknown", true))),
             (no_leader, "REFUSED", Some(("in_sync_replicas_not_enough", false))),
-            (Err(Refusal::ReplicasFull), "OTHER", Some(("disk_full", false))),
-            (Err(Refusal::Busy("x".into())), "OTHER", Some(("busy", false))),
+            (Err(Failure::ReplicasFull), "OTHER", Some(("disk_full", false))),
+            (Err(Failure::Busy("x".into())), "OTHER", Some(("busy", false))),
             (Err(Cause::Forbidden.refusal("x")), "OTHER", Some(("invalid", false))),
         ];
         for (outcome, status, failure) in table {

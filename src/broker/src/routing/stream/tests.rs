@@ -1,4 +1,4 @@
-//! Tests of the responses that follow from the results of a write's copies.
+//! Tests of the responses that follow from the results of a write's attempts.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use quorumlog_api::{
 use tokio::sync::oneshot;
 use tokio::time::advance;
 
-use super::CopyResult::{Applied, Lost, NotProposed, Returned};
+use super::AttemptResult::{Applied, Lost, NotProposed, Returned};
 use super::shares::TRANSIT_TIME;
 use super::*;
 
@@ -63,22 +63,22 @@ fn open(stream: &Stream) -> PassId {
     pass
 }
 
-/// Returns the number of each next copy, and whether it is marked as a retry.
+/// Returns the number of each next attempt, and whether it is marked as a retry.
 fn take(stream: &Stream) -> Vec<(u64, bool)> {
     let log_now = Deadline {
         generation: 0,
         ms: 0,
     };
-    let mut copies = Vec::new();
-    assert!(stream.take(Instant::now(), log_now, &mut copies));
-    let describe = |copy: &Arc<Request>| (copy.id.unwrap().number, copy.is_retry);
-    copies.iter().map(describe).collect()
+    let mut attempts = Vec::new();
+    assert!(stream.take(Instant::now(), log_now, &mut attempts));
+    let describe = |attempt: &Arc<Request>| (attempt.id.unwrap().number, attempt.is_retry);
+    attempts.iter().map(describe).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_is_refused_only_if_no_copy_can_take_effect() {
-    let refusal = Refusal::ReplicasFull;
-    let unknown = Refusal::Unknown("lost".into());
+async fn a_write_is_refused_only_if_no_attempt_can_take_effect() {
+    let refusal = Failure::ReplicasFull;
+    let unknown = Failure::Unknown("lost".into());
     let lost = || Lost("lost".into());
     let refused = || NotProposed(Err(refusal.clone()));
     let stall = |is_lasting| Stall {
@@ -88,7 +88,7 @@ async fn a_write_is_refused_only_if_no_copy_can_take_effect() {
     let returned = |is_lasting| Returned(Some(stall(is_lasting)));
     let now = Duration::ZERO;
     let never = REPLY_WITHIN;
-    // The results of two copies in flight, the outcome, and its time if no further pass opens.
+    // The results of two attempts in flight, the outcome, and its time if no further pass opens.
     let table = [
         ([lost(), Applied(DONE)], DONE, now),
         ([refused(), Applied(DONE)], DONE, now),
@@ -166,7 +166,7 @@ async fn a_write_without_a_slot_delays_only_its_connection() {
     advance(REPLY_WITHIN - TRANSIT_TIME).await;
     assert_eq!(take(&stream), []);
     let refused = outcomes.pop().unwrap().try_recv().unwrap();
-    assert!(matches!(refused, Err(Refusal::Busy(_))), "{refused:?}");
+    assert!(matches!(refused, Err(Failure::Busy(_))), "{refused:?}");
     stream.record(pass, 1, Applied(DONE));
     let _next = send(&stream);
     assert_eq!(take(&stream), [(32, false)]);
@@ -191,7 +191,7 @@ async fn a_connection_gets_half_of_the_window_for_large_outcomes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_that_cannot_arrive_in_time_is_refused_unsent() {
-    let stream = Stream::new(7, |busy, _| Refusal::NoQuorum(format!("diagnosed: {busy}")));
+    let stream = Stream::new(7, |busy, _| Failure::NoQuorum(format!("diagnosed: {busy}")));
     let [_first, mut second] = [4 << 20; 2].map(|bytes| send_from(&stream, 1, bytes));
     let _light = send_from(&stream, 2, 100);
     open(&stream);
@@ -199,7 +199,7 @@ async fn a_write_that_cannot_arrive_in_time_is_refused_unsent() {
     advance(REPLY_WITHIN - TRANSIT_TIME).await;
     assert_eq!(take(&stream), []);
     let why = "diagnosed: the write queue is full: the write cannot reach the log in time";
-    assert_eq!(second.try_recv(), Ok(Err(Refusal::NoQuorum(why.into()))));
+    assert_eq!(second.try_recv(), Ok(Err(Failure::NoQuorum(why.into()))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,7 +210,7 @@ async fn the_wait_behind_earlier_writes_does_not_use_up_the_hold() {
     take(&stream);
     advance(HOLD).await;
     stream.record(pass, 1, Applied(DONE));
-    let stall = Stall::new(Refusal::NoQuorum("no leader".into()));
+    let stall = Stall::new(Failure::NoQuorum("no leader".into()));
     for is_refused in [false, true] {
         advance(HOLD / 2).await;
         stream.expire(Instant::now(), Some(&stall));
@@ -228,7 +228,7 @@ async fn a_new_session_repeats_only_the_writes_that_are_not_in_doubt() {
     assert_eq!(stream.replace_session().len(), 1);
     let new = open(&stream);
     assert_eq!((new.session, take(&stream)), (8, vec![(3, false)]));
-    stream.record(old, 3, Applied(Err(Refusal::ReplicasFull)));
+    stream.record(old, 3, Applied(Err(Failure::ReplicasFull)));
     stream.record(new, 3, Applied(DONE));
     assert_eq!(outcomes[1].try_recv(), Ok(DONE));
 }
@@ -321,9 +321,9 @@ async fn a_repaired_path_takes_a_burst_without_a_refusal() {
     let pass = expire_one(&stream, 1).await;
     let outcomes = Vec::from_iter((0..500).map(|_| send_from(&stream, 1, 16 << 10)));
     while !stream.is_empty() {
-        let copies = take(&stream);
+        let attempts = take(&stream);
         advance(Duration::from_millis(20)).await;
-        for (number, _) in copies {
+        for (number, _) in attempts {
             stream.record(pass, number, Applied(DONE));
         }
     }

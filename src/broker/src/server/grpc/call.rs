@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
 use quorumlog_api::{
-    Caller, Cause, ClientChannel, ClientRequest, Listener, Login, Outcome, Refusal, RequestKind,
+    Caller, Cause, ClientChannel, ClientRequest, Failure, Listener, Login, Outcome, RequestKind,
     Responder, Sdk, ServerCommand,
 };
 use quorumlog_limits::{SEND_WAIT_MAX, WriteClass};
@@ -48,7 +48,7 @@ pub(super) struct Call {
     library: &'static Library,
     pub headers: HeaderMap,
     pub arrived: Instant,
-    /// The duration of the wait in [`Call::send_turn`], if that wait has timed out.
+    /// The duration of the wait in [`Call::wait_for_send`], if that wait has timed out.
     waited: OnceLock<Duration>,
     /// The memory of the request. Typed requests keep it, because they can outlive the call.
     pub input: Arc<Input>,
@@ -138,20 +138,23 @@ impl Call {
     }
 
     /// Waits until flow control permits a write that is not a send.
-    pub async fn command_turn(&self) {
+    pub async fn wait_for_command(&self) {
         let account = &self.connection.memory.account;
         if !account.may_write(WriteClass::Command, REQUEST_BYTES) {
-            account.write_turn(WriteClass::Command).await;
+            account.wait_for_write_memory(WriteClass::Command).await;
         }
     }
 
     /// Waits until flow control permits sends of `bytes` bytes. After [`SEND_WAIT_MAX`], the wait
     /// ends, and the router will refuse the sends of this call.
-    pub async fn send_turn(&self, bytes: usize) {
+    pub async fn wait_for_send(&self, bytes: usize) {
         let (memory, class) = (&self.connection.memory, WriteClass::Send);
         if !memory.account.may_write(class, bytes + REQUEST_BYTES) {
             let (begun, _waiting) = (Instant::now(), memory.waiting_sends.subscribe());
-            let turn = timeout_at(begun + SEND_WAIT_MAX, memory.account.write_turn(class));
+            let turn = timeout_at(
+                begun + SEND_WAIT_MAX,
+                memory.account.wait_for_write_memory(class),
+            );
             // The future is boxed to keep the future of an ordinary send small.
             if Box::pin(turn).await.is_err() {
                 self.waited.get_or_init(|| begun.elapsed());
@@ -160,7 +163,7 @@ impl Call {
     }
 
     /// Checks that the client may send a typed request, without starting it.
-    pub fn authorize(&self, body: ClientRequest) -> Result<(), Refusal> {
+    pub fn authorize(&self, body: ClientRequest) -> Result<(), Failure> {
         let router = &self.connection.service.router;
         let request = Request::new(body, self.caller, Instant::now());
         let admitted = router
@@ -214,7 +217,7 @@ impl Call {
             .service
             .router
             .handle(request, Box::new(responder));
-        let dropped = |_| Refusal::Unknown("the request ended without a result".into());
+        let dropped = |_| Failure::Unknown("the request ended without a result".into());
         Box::pin(async move { outcome.await.map_err(dropped)? })
     }
 
@@ -245,7 +248,7 @@ pub(super) async fn authenticate(
     connection: &Connection,
     method: &str,
     headers: &HeaderMap,
-) -> Result<Login, Refusal> {
+) -> Result<Login, Failure> {
     let router = &connection.service.router;
     let authorizer = router.authorizer();
     if !authorizer.config.authenticates {

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quorumlog_api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientChannel, ClientRequest,
-    ClientResponse, DeadLetterRequest, PopRequest, PopResponse, PopSource, QueueAck, Refusal,
+    ClientResponse, DeadLetterRequest, Failure, PopRequest, PopResponse, PopSource, QueueAck,
     next_id,
 };
 use quorumlog_protocol::body::{EXPRESSION_TAG, Subscription};
@@ -263,9 +263,9 @@ fn nothing() -> Status {
     Code::MessageNotFound.because("no new message")
 }
 
-fn is_election(call: &Call, refusal: &Refusal) -> bool {
+fn is_election(call: &Call, refusal: &Failure) -> bool {
     refusal.is_retryable()
-        && !matches!(refusal, Refusal::Busy(_))
+        && !matches!(refusal, Failure::Busy(_))
         && !call.node().routing.leadership().is_lost()
 }
 
@@ -445,7 +445,7 @@ pub(super) async fn acknowledge(
         Code::BadRequest,
         "entries must have 1 to 1024 entries",
     )?;
-    call.command_turn().await;
+    call.wait_for_command().await;
     let entries = request.entries.into_iter().map(async |entry| {
         let result = acknowledge_one(call, &names, &entry.receipt_handle).await;
         grpc::AckMessageResultEntry {
@@ -497,7 +497,7 @@ pub(super) async fn change_invisible(
         let ms = invisible_ms(request.invisible_duration.as_ref(), 0)?;
         let mut handle = parse_handle(call, &request.receipt_handle)?;
         handle.expires_ms = call.node().log_time_ms() + ms;
-        call.command_turn().await;
+        call.wait_for_command().await;
         hide(call, names.message(&handle), ms, request.suspend()).await?;
         Ok(handle.to_string())
     };
@@ -517,7 +517,7 @@ pub(super) async fn dead_letter(
 ) -> Result<grpc::ForwardMessageToDeadLetterQueueResponse, Status> {
     let names = Names::of(request.group.as_ref(), request.topic.as_ref())?;
     let message = names.message(&parse_handle(call, &request.receipt_handle)?);
-    call.command_turn().await;
+    call.wait_for_command().await;
     acknowledged(call, ClientRequest::DeadLetter(DeadLetterRequest(message))).await?;
     Ok(grpc::ForwardMessageToDeadLetterQueueResponse::default())
 }

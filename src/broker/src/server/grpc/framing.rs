@@ -166,7 +166,7 @@ impl Reader {
             return Err(Status::resource_exhausted(why));
         }
         if length > STREAM_WINDOW_BYTES {
-            self.turn = Some(self.charge.memory.account.large_frame_turn(length).await);
+            self.turn = Some(self.charge.memory.account.large_frame_permit(length).await);
         }
         if !self.fill(length).await? {
             return Err(truncated());

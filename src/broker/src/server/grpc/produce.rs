@@ -3,8 +3,8 @@
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use quorumlog_api::{
-    self as api, AckStatus, Cause, ClientRequest, ClientResponse, HalfMessageRef, MessageType,
-    Outcome, RecallRequest, Refusal, SendRequest,
+    self as api, AckStatus, Cause, ClientRequest, ClientResponse, Failure, HalfMessageRef,
+    MessageType, Outcome, RecallRequest, SendRequest,
 };
 use quorumlog_protocol::access::LoginId;
 use quorumlog_protocol::frame::FRAME_BYTES_MAX;
@@ -57,7 +57,7 @@ pub(super) async fn send(
     };
     let bytes_of = |send: &SendRequest| send.body.len() + send.properties.len();
     let bytes = sends.iter().map(bytes_of).sum();
-    call.send_turn(bytes).await;
+    call.wait_for_send(bytes).await;
     // The input now counts the decompressed bodies, which can be far larger than the request.
     drop(plain_bodies);
     call.input.charge.set(bytes);
@@ -264,7 +264,7 @@ impl SendAttempt<'_> {
                     .take()
                     .is_some_and(|key| unknown.keys.contains(&key))
                 {
-                    return Err(Refusal::Unknown(format!(
+                    return Err(Failure::Unknown(format!(
                         "an earlier attempt may be stored, and this attempt was refused: {refusal}"
                     )));
                 }

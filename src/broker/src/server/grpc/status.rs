@@ -1,34 +1,34 @@
 //! The status codes of refusals and invalid names. They follow RocketMQ's proxy.
 
-use quorumlog_api::{AckStatus, Cause, Refusal};
+use quorumlog_api::{AckStatus, Cause, Failure};
 use quorumlog_protocol::grpc::{Code, Resource, Status};
 use quorumlog_protocol::names;
 
 /// Returns the status of a refused request, or of a request with an unknown result.
-pub(super) fn of_refusal(refusal: Refusal) -> Status {
-    let (code, prefix) = match refusal {
-        Refusal::Invalid { cause, message } => return code_of(cause).because(message),
-        Refusal::NotHere(outcome) => {
+pub(super) fn of_refusal(failure: Failure) -> Status {
+    let (code, prefix) = match failure {
+        Failure::Invalid { cause, message } => return code_of(cause).because(message),
+        Failure::NotHere(outcome) => {
             return outcome.map_or_else(of_refusal, |_| unexpected());
         }
-        Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => (
+        Failure::NoQuorum(_) | Failure::NotLeader { .. } => (
             Code::HaNotAvailable,
             "[REFUSED] in-sync replicas not enough:",
         ),
-        Refusal::Unavailable(_) => (Code::HaNotAvailable, "[REFUSED]"),
-        Refusal::CatchingUp(_) => (Code::InternalServerError, "[REFUSED] node not ready:"),
-        Refusal::DiskFull { .. }
-        | Refusal::ReplicasFull
-        | Refusal::WitnessFull
-        | Refusal::Held { .. } => (
+        Failure::Unavailable(_) => (Code::HaNotAvailable, "[REFUSED]"),
+        Failure::CatchingUp(_) => (Code::InternalServerError, "[REFUSED] node not ready:"),
+        Failure::DiskFull { .. }
+        | Failure::ReplicasFull
+        | Failure::WitnessFull
+        | Failure::Held { .. } => (
             Code::InternalServerError,
             "[REFUSED] service not available now:",
         ),
-        Refusal::TooLarge { .. } => (Code::MessageBodyTooLarge, "[REFUSED]"),
-        Refusal::Busy(_) => (Code::TooManyRequests, "[REFUSED] broker busy:"),
-        Refusal::Unknown(_) => (Code::ProxyTimeout, "[UNKNOWN]"),
+        Failure::TooLarge { .. } => (Code::MessageBodyTooLarge, "[REFUSED]"),
+        Failure::Busy(_) => (Code::TooManyRequests, "[REFUSED] broker busy:"),
+        Failure::Unknown(_) => (Code::ProxyTimeout, "[UNKNOWN]"),
     };
-    code.because(format!("{prefix} {refusal}"))
+    code.because(format!("{prefix} {failure}"))
 }
 
 fn code_of(cause: Cause) -> Code {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message as _;
-use quorumlog_api::{ClientRequest, Refusal, ReleaseRequest, UnregisterRequest};
+use quorumlog_api::{ClientRequest, Failure, ReleaseRequest, UnregisterRequest};
 use quorumlog_protocol::body::{EXPRESSION_TAG, Subscription};
 use quorumlog_protocol::grpc::{
     self, ClientType, Code, Command, Duration, FilterExpression, FilterType, PubSub, RetryPolicy,
@@ -235,7 +235,7 @@ async fn subscribe(
         let why = format!("the group {group} is unknown to this node, which {reason}");
         let refusal = node
             .routing
-            .explain_missing_state(Refusal::Unavailable(why));
+            .explain_missing_state(Failure::Unavailable(why));
         return Err(status::of_refusal(refusal));
     }
     node.group_or_new(&group).map_err(status::of_refusal)

@@ -58,7 +58,7 @@ pub(in crate::server) async fn run_connection(
         () = read_requests(read, &connection, &admission, handler.as_ref(), &activity, pacer) => {
             // The restart of a load balancer ends all connections together. An evicted connection
             // does not wait, because its resources are already given to other connections.
-            gateway.limits.disconnects.turn(Priority::High).await;
+            gateway.limits.disconnects.wait(Priority::High).await;
             gateway.limits.disconnects.spend(DISCONNECT_TIME);
         }
         () = connection.account.evicted() => {}

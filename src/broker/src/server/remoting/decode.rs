@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use quorumlog_api::{
     AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ClientRequest, CommitOffsetRequest,
-    ConsumerListRequest, EndTransactionRequest, HalfMessageRef, LockRequest, MessageReceipt,
-    NotificationRequest, PeekRequest, PopRequest, PopSource, PullRequest, QueryOffsetRequest,
-    QueueAck, QueuePosition, QueuePositionRequest, RecallRequest, Refusal, ReplyRequest,
+    ConsumerListRequest, EndTransactionRequest, Failure, HalfMessageRef, LockRequest,
+    MessageReceipt, NotificationRequest, PeekRequest, PopRequest, PopSource, PullRequest,
+    QueryOffsetRequest, QueueAck, QueuePosition, QueuePositionRequest, RecallRequest, ReplyRequest,
     RequestKind, RouteRequest, SendBackRequest, UnlockRequest, UnregisterRequest,
 };
 use quorumlog_protocol::body::{CheckClientConfig, Heartbeat, LockBatch, from_json};
@@ -70,9 +70,9 @@ pub(crate) fn kind_of(request_code: i32) -> RequestKind {
 ///
 /// # Errors
 ///
-/// Returns [`Refusal::Invalid`] if a required field is missing, or if a field or the body cannot
+/// Returns [`Failure::Invalid`] if a required field is missing, or if a field or the body cannot
 /// be parsed.
-pub fn decode(frame: Frame) -> Result<ClientRequest, Refusal> {
+pub fn decode(frame: Frame) -> Result<ClientRequest, Failure> {
     let (header, body) = (&frame.header, &frame.body);
     let ext = &header.ext;
     Ok(match kind_of(header.code) {
@@ -169,7 +169,7 @@ fn send_back(ext: &Ext) -> Result<SendBackRequest, FieldError> {
     })
 }
 
-fn end_transaction(ext: &Ext) -> Result<EndTransactionRequest, Refusal> {
+fn end_transaction(ext: &Ext) -> Result<EndTransactionRequest, Failure> {
     let outcome = match ext.required_i32("commitOrRollback")? {
         0 => EndTransactionRequest::Unknown,
         SYS_FLAG_COMMIT => EndTransactionRequest::Commit,
@@ -273,7 +273,7 @@ fn receipt(ext: &Ext) -> Result<MessageReceipt, FieldError> {
 
 /// Expands the bit sets into offsets. The total is bounded here, because one byte of the request
 /// can expand into 64.
-fn batch_ack(body: &[u8]) -> Result<BatchAckRequest, Refusal> {
+fn batch_ack(body: &[u8]) -> Result<BatchAckRequest, Failure> {
     let batch: BatchAcks = if body.is_empty() {
         BatchAcks::default()
     } else {

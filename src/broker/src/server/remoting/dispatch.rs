@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_api::{
-    Caller, ClientChannel, Language, Listener, Login, Outcome, Principal, Refusal, RequestKind,
+    Caller, ClientChannel, Failure, Language, Listener, Login, Outcome, Principal, RequestKind,
     Responder, Sdk,
 };
 use quorumlog_limits::{ClaimedIdentity, LogRateLimit};
@@ -68,7 +68,7 @@ impl FrameOrigin {
         frame: Frame,
         login: Login,
         arrival: Arrival,
-    ) -> Result<Request, Refusal> {
+    ) -> Result<Request, Failure> {
         let caller = Caller {
             principal: self.principal,
             is_peer: self.is_peer,
@@ -99,7 +99,7 @@ impl FrameOrigin {
     }
 
     /// Verifies the signature of a frame, if it needs one.
-    fn authenticate(&self, authorizer: &Authorizer, frame: &Frame) -> Result<Login, Refusal> {
+    fn authenticate(&self, authorizer: &Authorizer, frame: &Frame) -> Result<Login, Failure> {
         let (config, header) = (&authorizer.config, &frame.header);
         if is_exempt(authorizer, self.principal, frame) {
             return Ok(Login::Exempt);
@@ -252,7 +252,7 @@ struct Timing {
 
 impl<F: FnOnce(Reply) + Send + Sync> Responder for FrameResponder<F> {
     fn respond(self: Box<Self>, outcome: Outcome) {
-        if self.prefers_timeout && outcome.as_ref().is_err_and(Refusal::is_retryable) {
+        if self.prefers_timeout && outcome.as_ref().is_err_and(Failure::is_retryable) {
             return;
         }
         if let Some(stats) = &self.send_stats {
@@ -280,7 +280,7 @@ impl<F: FnOnce(Reply) + Send + Sync> Responder for FrameResponder<F> {
     }
 }
 
-fn log_one_way_failure(client: SocketAddr, code: i32, refusal: &Refusal) {
+fn log_one_way_failure(client: SocketAddr, code: i32, refusal: &Failure) {
     // Invalid requests are routine: clients commit offsets of retry topics that do not exist yet.
     if refusal.cause().is_none()
         && let Some(suppressed) = ONE_WAY_LINES.allow()

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorumlog_api::{
-    AckStatus, AssignmentResponse, Cause, ClientResponse, Outcome, PopResponse, PullResponse,
-    PullStatus, Refusal, RequestKind, SendResponse, ServerCommand,
+    AckStatus, AssignmentResponse, Cause, ClientResponse, Failure, Outcome, PopResponse,
+    PullResponse, PullStatus, RequestKind, SendResponse, ServerCommand,
 };
 use quorumlog_protocol::body::{consumer_ids, json, locked_queues};
 use quorumlog_protocol::codes::{request, response};
@@ -47,7 +47,7 @@ impl Encoder {
     pub fn encode(self, outcome: Outcome) -> Reply {
         let reply = match outcome {
             Ok(response) => self.response(response),
-            Err(refusal) => self.refusal(refusal),
+            Err(failure) => self.refusal(failure),
         };
         let reply = reply.answering(self.opaque);
         // Clients read these fields from every reply, errors included.
@@ -112,39 +112,39 @@ impl Encoder {
 
     /// Encodes a refusal as a reply. The codes and remark prefixes are the contract of
     /// docs/reference/durability.md#send-results.
-    fn refusal(self, refusal: Refusal) -> Reply {
-        let (code, prefix) = match refusal {
-            Refusal::Invalid { cause, message } => return self.invalid(cause, message),
-            Refusal::NotHere(outcome) => {
+    fn refusal(self, failure: Failure) -> Reply {
+        let (code, prefix) = match failure {
+            Failure::Invalid { cause, message } => return self.invalid(cause, message),
+            Failure::NotHere(outcome) => {
                 return outcome.map_or_else(
-                    |refusal| self.refusal(refusal),
+                    |failure| self.refusal(failure),
                     |found| self.response(found),
                 );
             }
-            Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => (
+            Failure::NoQuorum(_) | Failure::NotLeader { .. } => (
                 response::SYSTEM_ERROR,
                 "[REFUSED] in-sync replicas not enough:",
             ),
-            Refusal::DiskFull { .. }
-            | Refusal::ReplicasFull
-            | Refusal::WitnessFull
-            | Refusal::Held { .. } => (
+            Failure::DiskFull { .. }
+            | Failure::ReplicasFull
+            | Failure::WitnessFull
+            | Failure::Held { .. } => (
                 response::SERVICE_NOT_AVAILABLE,
                 "[REFUSED] service not available now:",
             ),
-            Refusal::TooLarge { .. } => (
+            Failure::TooLarge { .. } => (
                 response::MESSAGE_ILLEGAL,
                 "[REFUSED] the message is illegal:",
             ),
-            Refusal::Busy(_) => (response::SYSTEM_BUSY, "[REFUSED] broker busy:"),
-            Refusal::Unavailable(_) => (response::SYSTEM_BUSY, "[REFUSED]"),
+            Failure::Busy(_) => (response::SYSTEM_BUSY, "[REFUSED] broker busy:"),
+            Failure::Unavailable(_) => (response::SYSTEM_BUSY, "[REFUSED]"),
             // The Java client retries after SYSTEM_ERROR and reports only its last attempt, so the
             // application could see a definite refusal for a message that is stored.
-            Refusal::Unknown(_) => (response::RPC_TIME_OUT, "[UNKNOWN]"),
+            Failure::Unknown(_) => (response::RPC_TIME_OUT, "[UNKNOWN]"),
             // The Java 4.9 client retries this code at another node, but not SYSTEM_BUSY.
-            Refusal::CatchingUp(_) => (response::SYSTEM_ERROR, "[REFUSED] node not ready:"),
+            Failure::CatchingUp(_) => (response::SYSTEM_ERROR, "[REFUSED] node not ready:"),
         };
-        self.error(code, format!("{prefix} {refusal}"))
+        self.error(code, format!("{prefix} {failure}"))
     }
 
     fn invalid(self, cause: Cause, message: String) -> Reply {

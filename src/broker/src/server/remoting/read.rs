@@ -143,7 +143,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
         connection.may_read().await;
         let announced = Frame::announced_bytes(&self.buffer);
         if announced > LARGE_FRAME_BYTES && !self.has_waited {
-            let turn = connection.account.large_frame_turn(announced).await;
+            let turn = connection.account.large_frame_permit(announced).await;
             self.turn = Some((turn, Instant::now() + LARGE_FRAME_TURN));
             self.has_waited = true;
         }
@@ -353,7 +353,7 @@ impl Dispatcher<'_> {
         &mut self,
         input: &mut Input<impl AsyncRead + Unpin>,
     ) -> Result<usize, (FrameError, Vec<u8>)> {
-        self.pacer.turn(self.priority).await;
+        self.pacer.wait(self.priority).await;
         let mut slice_start = Instant::now();
         let (mut frames, mut sends) = (0, Sends::in_buffer(input.buffer.len()));
         loop {
@@ -364,7 +364,7 @@ impl Dispatcher<'_> {
             let mut now = Instant::now();
             if now - slice_start >= Pacer::SLICE {
                 self.spend(now - slice_start);
-                self.pacer.turn(self.priority).await;
+                self.pacer.wait(self.priority).await;
                 now = Instant::now();
                 slice_start = now;
             }
@@ -378,7 +378,7 @@ impl Dispatcher<'_> {
             match decoded.map_err(|error| (error, first[..shown].to_vec()))? {
                 Some(frame) if frame.header.is_response() => self.connection.answered(frame),
                 Some(frame) => {
-                    let Some(attempt) = self.login_turn(&frame).await else {
+                    let Some(attempt) = self.wait_for_login(&frame).await else {
                         buffer.clear();
                         self.connection.close();
                         return Ok(frames);
@@ -413,7 +413,7 @@ impl Dispatcher<'_> {
     }
 
     /// Waits until the signature of a frame may be checked. Returns `None` if the node stops first.
-    async fn login_turn(&self, frame: &Frame) -> Option<LoginAttempt<'_>> {
+    async fn wait_for_login(&self, frame: &Frame) -> Option<LoginAttempt<'_>> {
         let stopped = async {
             self.handler.stopping().await;
             sleep(SHUTDOWN_SERVE_TIME).await;
@@ -428,7 +428,7 @@ impl Dispatcher<'_> {
 
     /// Waits until the send in `frame` may start or must be refused, and returns whether that
     /// needed a wait. The socket is not read meanwhile, so TCP slows the producer down.
-    async fn send_turn(&self, cost: Cost, frame: &Frame, sends: &mut Sends) -> bool {
+    async fn wait_for_send(&self, cost: Cost, frame: &Frame, sends: &mut Sends) -> bool {
         let left = SEND_WAIT_MAX.saturating_sub(sends.waited);
         if left.is_zero() {
             return false;
@@ -438,11 +438,11 @@ impl Dispatcher<'_> {
         let waits = budget.is_spent() || !has_memory();
         if waits {
             let begun = Instant::now();
-            budget.turn().await;
+            budget.wait().await;
             if !has_memory() {
                 let left = left.saturating_sub(begun.elapsed());
                 // The future is boxed to keep the task of an ordinary connection small.
-                let _ = Box::pin(timeout(left, account.write_turn(cost.class))).await;
+                let _ = Box::pin(timeout(left, account.wait_for_write_memory(cost.class))).await;
             }
             sends.waited += begun.elapsed();
         }
@@ -479,12 +479,12 @@ impl Dispatcher<'_> {
         if waits {
             connection.may_read().await;
             if must_wait {
-                account.write_turn(cost.class).await;
+                account.wait_for_write_memory(cost.class).await;
             }
-            self.pacer.turn(self.priority).await;
+            self.pacer.wait(self.priority).await;
             arrived = Instant::now();
         }
-        if is_send && self.send_turn(cost, &frame, sends).await {
+        if is_send && self.wait_for_send(cost, &frame, sends).await {
             (waits, arrived) = (true, Instant::now());
         }
         if !is_send && self.needs_client(&frame, kind) {

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumlog_api::{Cause, Refusal};
+use quorumlog_api::{Cause, Failure};
 use quorumlog_protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
 use quorumlog_protocol::body::{ConsumerData, json};
 use quorumlog_protocol::codes::response;
@@ -46,7 +46,7 @@ struct Group<'a> {
 }
 
 /// Lists a group's dead letters from `firstOffset` on, or counts those of all groups.
-async fn list(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
+async fn list(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let (ext, reply) = (&request.frame().header.ext, Reply::new(response::SUCCESS));
     if ext.text("group").is_none() {
         let counts = node.query(request, |store| {
@@ -71,7 +71,7 @@ async fn list(node: &Admin, request: &Request) -> Result<Reply, Refusal> {
 }
 
 /// Resends the requested dead letters, as far as they fit into one batch.
-async fn resend(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Refusal> {
+async fn resend(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Failure> {
     let group = Group::of(node, request)?;
     let offsets = group.requested()?;
     let messages = group.read(offsets.clone()).await?;
@@ -84,7 +84,7 @@ async fn resend(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Ref
     Ok(group.settled("resent", count, offsets))
 }
 
-async fn purge(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Refusal> {
+async fn purge(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Failure> {
     let group = Group::of(node, request)?;
     let offsets = group.requested()?;
     let command = Command::PurgeDeadLetters {
@@ -98,7 +98,7 @@ async fn purge(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Refu
 }
 
 impl<'a> Group<'a> {
-    fn of(node: &'a Admin, request: &'a Request) -> Result<Group<'a>, Refusal> {
+    fn of(node: &'a Admin, request: &'a Request) -> Result<Group<'a>, Failure> {
         let ext = &request.frame().header.ext;
         let name = ext.required("group")?;
         let is_orderly = node.store.group(name).is_some_and(|group| group.orderly)
@@ -114,7 +114,7 @@ impl<'a> Group<'a> {
     }
 
     /// Returns the waiting dead letters among those in the field `offsets`, in ascending order.
-    fn requested(&self) -> Result<Vec<i64>, Refusal> {
+    fn requested(&self) -> Result<Vec<i64>, Failure> {
         let parts = self
             .request
             .frame()
@@ -136,7 +136,7 @@ impl<'a> Group<'a> {
     }
 
     /// Reads the dead letters at a prefix of `offsets`, which is empty only if `offsets` is.
-    async fn read(&self, offsets: Vec<i64>) -> Result<Vec<Bytes>, Refusal> {
+    async fn read(&self, offsets: Vec<i64>) -> Result<Vec<Bytes>, Failure> {
         if offsets.is_empty() {
             return Ok(Vec::new());
         }
@@ -146,7 +146,7 @@ impl<'a> Group<'a> {
         let messages = self.node.disk_reads.query(self.request, read).await?;
         let messages = messages.map_err(unreadable)?;
         if messages.is_empty() {
-            return Err(Refusal::Busy(
+            return Err(Failure::Busy(
                 "dead letters were deleted concurrently: retry".into(),
             ));
         }

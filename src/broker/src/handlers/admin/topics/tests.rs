@@ -18,7 +18,7 @@ fn asked<'a>(topic: &'a str) -> CreateTopic<'a> {
     }
 }
 
-fn code<T>(result: Result<T, Refusal>) -> i32 {
+fn code<T>(result: Result<T, Failure>) -> i32 {
     result.map_or_else(|refusal| response_code(refusal.cause().unwrap()), |_| 0)
 }
 

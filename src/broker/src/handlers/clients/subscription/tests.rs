@@ -15,7 +15,7 @@ fn pull(overrides_subscription: bool, version: i64, text: Option<&str>) -> PullR
     }
 }
 
-fn code(refusal: &Refusal) -> i32 {
+fn code(refusal: &Failure) -> i32 {
     response_code(refusal.cause().unwrap())
 }
 

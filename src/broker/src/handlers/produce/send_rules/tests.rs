@@ -21,11 +21,11 @@ fn template(queues: u32, perm: u32) -> TopicConfig {
 }
 
 /// Returns the remoting response code and the remark of a failed check.
-fn reported(refusal: Refusal) -> (i32, String) {
+fn reported(refusal: Failure) -> (i32, String) {
     (response_code(refusal.cause().unwrap()), refusal.to_string())
 }
 
-fn code<T>(result: Result<T, Refusal>) -> i32 {
+fn code<T>(result: Result<T, Failure>) -> i32 {
     result.map_or_else(|refusal| reported(refusal).0, |_| 0)
 }
 

@@ -4,29 +4,29 @@ use super::Placement::*;
 use super::ReadStep::*;
 use super::*;
 
-fn no_lease(since_ms: u64) -> LogRefusal {
+fn no_lease(since_ms: u64) -> Refusal {
     let lease_ms = 300;
-    LogRefusal::NoLease { since_ms, lease_ms }
+    Refusal::NoLease { since_ms, lease_ms }
 }
 
 #[test]
 fn a_write_waits_unless_only_its_kind_is_refused() {
-    let no_leader = || Refusal::NoQuorum("no leader".into());
+    let no_leader = || Failure::NoQuorum("no leader".into());
     let wait = |refusal, is_lasting| {
         Admission::Wait(Stall {
             refusal,
             is_lasting,
         })
     };
-    let full = LogRefusal::ReplicasFull;
+    let full = Refusal::ReplicasFull;
     for (gate, is_local, expected) in [
         (Ok(()), false, Admission::Open),
-        (Err(LogRefusal::NotReady), true, wait(no_leader(), false)),
-        (Err(LogRefusal::Stopping), false, wait(no_leader(), false)),
+        (Err(Refusal::NotReady), true, wait(no_leader(), false)),
+        (Err(Refusal::Stopping), false, wait(no_leader(), false)),
         (
-            Err(LogRefusal::Stopping),
+            Err(Refusal::Stopping),
             true,
-            wait(LogRefusal::Stopping.into(), true),
+            wait(Refusal::Stopping.into(), true),
         ),
         (Err(no_lease(999)), true, wait(no_lease(999).into(), false)),
         (
@@ -46,18 +46,18 @@ fn step(placement: Placement, words: &str) -> ReadStep {
     let has = |word| words.split(' ').any(|other| other == word);
     let is_certain = has("certain");
     let (gate, leadership) = match words.split(' ').next().unwrap() {
-        "electing" => (LogRefusal::NotLeader { leader: None }, Leadership::Electing),
+        "electing" => (Refusal::NotLeader { leader: None }, Leadership::Electing),
         "no-lease" => (no_lease(5000), Leadership::Known(1)),
-        "stopping" => (LogRefusal::Stopping, Leadership::Known(2)),
-        "stalled" => (LogRefusal::ReplicasStalled, Leadership::Known(1)),
-        "full" => (LogRefusal::ReplicasFull, Leadership::Known(1)),
+        "stopping" => (Refusal::Stopping, Leadership::Known(2)),
+        "stalled" => (Refusal::ReplicasStalled, Leadership::Known(1)),
+        "full" => (Refusal::ReplicasFull, Leadership::Known(1)),
         first => {
             let leadership = match first {
                 "no-master" => Leadership::NoMaster { is_certain },
                 "no-quorum" => Leadership::NoQuorum { is_certain },
                 _ => Leadership::Known(2),
             };
-            (LogRefusal::NotLeader { leader: Some(2) }, leadership)
+            (Refusal::NotLeader { leader: Some(2) }, leadership)
         }
     };
     let reads_locally = !has("outdated") && (!has("replaying") || leadership.is_lost());

@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use quorumlog_api::{ClientResponse, Outcome, Refusal, RequestKind};
+use quorumlog_api::{ClientResponse, Failure, Outcome, RequestKind};
 use quorumlog_limits::ResponseMemory;
 use tokio::time::{Instant, timeout};
 
@@ -51,7 +51,7 @@ impl<N: Send + Sync> PendingRead<N> {
         &mut self,
         bytes: usize,
         claim: &mut PollClaim<'_>,
-    ) -> Result<ResponseMemory, Refusal> {
+    ) -> Result<ResponseMemory, Failure> {
         // The messages of a pop are invisible to the other members, also while they are unread.
         if self.request.body.kind() == RequestKind::Pop && self.request.is_backlogged() {
             *claim = None;
@@ -80,7 +80,7 @@ impl<N: Send + Sync> PendingRead<N> {
                 _ => memory.try_grow(records.len()),
             };
             if !fits {
-                self.has_lost_copy = true;
+                self.has_lost_attempt = true;
                 self.dropped_bytes = Some(records.len());
                 self.request.resume(Instant::now());
                 return None;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use quorumlog_api::{ClientRequest, ClientResponse, Outcome};
 use quorumlog_limits::Permit;
 use quorumlog_protocol::names::is_system_group;
-use quorumlog_raft::{NodeId, Refusal as LogRefusal};
+use quorumlog_raft::{NodeId, Refusal};
 use tokio::time::{Instant, sleep_until};
 
 use super::{PendingRead, revoked};
@@ -59,7 +59,8 @@ impl<N: Send + Sync> PendingRead<N> {
         let mut next_wake = self.request.arrived;
         loop {
             // The future is boxed to keep a parked poll small.
-            let outcome = Box::pin(self.ask_in_turn(leader, bytes, is_woken, &mut claim)).await?;
+            let outcome =
+                Box::pin(self.ask_with_permit(leader, bytes, is_woken, &mut claim)).await?;
             let empty = match outcome {
                 Ok(response) if response.is_empty() && Instant::now() < until => response,
                 outcome => return Some(outcome),
@@ -99,7 +100,7 @@ impl<N: Send + Sync> PendingRead<N> {
     }
 
     /// Forwards the poll once, within the share of the calls that parked polls may use.
-    async fn ask_in_turn(
+    async fn ask_with_permit(
         &mut self,
         leader: NodeId,
         bytes: usize,
@@ -116,24 +117,24 @@ impl<N: Send + Sync> PendingRead<N> {
         };
         let router = self.router.clone();
         let give_up = self.request.deadline + self.request.long_poll();
-        let turn = tokio::select! {
+        let permit = tokio::select! {
             biased;
-            turn = take_turn(&router.routing, occasion) => turn,
+            permit = acquire_call(&router.routing, occasion) => permit,
             () = sleep_until(give_up) => None,
         };
         self.request.resume(Instant::now());
-        if turn.is_none() {
+        if permit.is_none() {
             self.record_failure(leader, "the long poll timed out before it was forwarded");
             return None;
         }
         let is_same_leader = matches!(
             router.gate(self.endpoint.placement(), &self.request),
-            Err(LogRefusal::NotLeader { leader: Some(now) }) if now == leader
+            Err(Refusal::NotLeader { leader: Some(now) }) if now == leader
         );
         if !is_same_leader {
             return None;
         }
-        // The future is boxed, because thousands of polls can wait for their turn.
+        // The future is boxed, because thousands of polls can wait for a permit.
         let outcome = Box::pin(self.ask_leader(leader, Duration::ZERO, memory)).await;
         // A large response can time out on a slow link. The next call gets the rest of the poll.
         self.request.resume(Instant::now());
@@ -142,13 +143,13 @@ impl<N: Send + Sync> PendingRead<N> {
 }
 
 /// Waits until a call is free.
-async fn take_turn(routing: &Routing, occasion: Occasion) -> Option<PollCallPermit<'_>> {
+async fn acquire_call(routing: &Routing, occasion: Occasion) -> Option<PollCallPermit<'_>> {
     let begun = Instant::now();
-    let turn = routing.forwarding.poll_calls.turn(occasion).await?;
+    let permit = routing.forwarding.poll_calls.acquire(occasion).await?;
     if begun.elapsed() >= SLOW_TURN {
         warn_of_delay(routing, CONGESTED);
     }
-    Some(turn)
+    Some(permit)
 }
 
 /// Waits until the leader should be asked again. `claim` belongs to the call that returned `empty`.

@@ -179,7 +179,7 @@ fn a_pull_without_commit_offset_commits_nothing() {
     assert_eq!(error, FieldError::Missing("consumerGroup"));
 }
 
-fn decoded(code: i32, fields: &[(&str, &str)]) -> Result<ClientRequest, Refusal> {
+fn decoded(code: i32, fields: &[(&str, &str)]) -> Result<ClientRequest, Failure> {
     let (body, raw) = (Bytes::new(), Bytes::new());
     decode(Frame {
         header: header(code, fields),
@@ -202,7 +202,7 @@ fn only_requests_for_consumer_offsets_need_a_group() {
         upper: true,
     };
     assert!(matches!(found, Ok(ClientRequest::QueuePosition(it)) if it.position == position));
-    let missing = Refusal::from(FieldError::Missing("consumerGroup"));
+    let missing = Failure::from(FieldError::Missing("consumerGroup"));
     assert_eq!(decoded(14, &fields).err(), Some(missing));
     fields.extend([
         ("consumerGroup", "g"),

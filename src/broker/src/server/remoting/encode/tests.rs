@@ -1,6 +1,6 @@
 //! The response codes and remarks that clients see.
 
-use quorumlog_raft::Refusal as LogRefusal;
+use quorumlog_raft::Refusal;
 
 use super::*;
 
@@ -16,22 +16,22 @@ fn encode(code: i32, outcome: Outcome) -> Reply {
 fn refusals_have_the_documented_codes_and_remarks() {
     let table = [
         (
-            Refusal::NoQuorum("why".to_string()),
+            Failure::NoQuorum("why".to_string()),
             1,
             "[REFUSED] in-sync replicas not enough: why",
         ),
         (
-            Refusal::NotLeader { leader: Some(2) },
+            Failure::NotLeader { leader: Some(2) },
             1,
             "[REFUSED] in-sync replicas not enough: this node is not the leader",
         ),
         (
-            LogRefusal::NotReady.into(),
+            Refusal::NotReady.into(),
             1,
             "[REFUSED] in-sync replicas not enough: this node is not the leader",
         ),
         (
-            LogRefusal::NoLease {
+            Refusal::NoLease {
                 since_ms: 400,
                 lease_ms: 300,
             }
@@ -41,12 +41,12 @@ fn refusals_have_the_documented_codes_and_remarks() {
              majority for 400 ms (lease 300 ms)",
         ),
         (
-            LogRefusal::Stopping.into(),
+            Refusal::Stopping.into(),
             1,
             "[REFUSED] in-sync replicas not enough: this node is stopping",
         ),
         (
-            LogRefusal::DiskFull {
+            Refusal::DiskFull {
                 free: 1,
                 reserve: 2,
             }
@@ -56,23 +56,23 @@ fn refusals_have_the_documented_codes_and_remarks() {
              free and 2 bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)",
         ),
         (
-            LogRefusal::ReplicasFull.into(),
+            Refusal::ReplicasFull.into(),
             14,
             "[REFUSED] service not available now: no majority can store the write, because the \
              disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio)",
         ),
         (
-            LogRefusal::TooLarge { bytes: 9, limit: 8 }.into(),
+            Refusal::TooLarge { bytes: 9, limit: 8 }.into(),
             13,
             "[REFUSED] the message is illegal: the write needs 9 bytes in the log, but the limit \
              is 8",
         ),
         (
-            Refusal::Busy("the write queue is full".to_string()),
+            Failure::Busy("the write queue is full".to_string()),
             2,
             "[REFUSED] broker busy: the write queue is full",
         ),
-        (Refusal::Unknown("why".to_string()), -1006, "[UNKNOWN] why"),
+        (Failure::Unknown("why".to_string()), -1006, "[UNKNOWN] why"),
     ];
     for (error, code, remark) in table {
         assert_eq!(error.is_definite(), remark.starts_with("[REFUSED]"));
