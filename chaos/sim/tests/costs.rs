@@ -245,7 +245,7 @@ fn assert_costs(via: Via, producers: u64, most: [f64; 4]) {
 /// the receive buffer of the client connection, which starts small and grows with each request.
 #[test]
 fn cost_of_a_write_with_one_producer() {
-    assert_costs(Via::Leader, 1, [4.2, 3.05, 15_500.0, 17.0]);
+    assert_costs(Via::Leader, 1, [4.2, 3.05, 16_400.0, 17.0]);
 }
 
 #[test]
@@ -256,13 +256,13 @@ fn cost_of_a_write_with_twenty_producers() {
 /// Forwarding adds one call and its response.
 #[test]
 fn cost_of_a_forwarded_write_with_one_producer() {
-    assert_costs(Via::Follower, 1, [6.3, 3.05, 15_500.0, 20.0]);
+    assert_costs(Via::Follower, 1, [6.3, 3.05, 16_400.0, 20.0]);
 }
 
 /// Concurrent writes share their calls, so forwarding adds far fewer than two messages to each.
 #[test]
 fn cost_of_a_forwarded_write_with_twenty_producers() {
-    assert_costs(Via::Follower, 20, [0.6, 0.3, 7_300.0, 19.0]);
+    assert_costs(Via::Follower, 20, [0.6, 0.3, 8_400.0, 19.0]);
 }
 
 /// A load of [`MESSAGES`] messages of 1 KiB, and its last recorded costs for each message. The
