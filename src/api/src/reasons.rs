@@ -57,9 +57,9 @@ reasons! {
     majority_lost(reachable, voters, needed) =
         "the majority is lost ({reachable} of {voters} nodes, {needed} are needed)";
     await_majority() =
-        "Start the nodes that are down. Writes resume automatically when a majority is reachable \
-         again. If a node logs an input/output error, stop it, unmount its file system and mount \
-         it again. If a node cannot start, see docs/guides/runbooks.md.";
+        "Writes resume automatically when a majority is reachable again. If a node logs an \
+         input/output error, stop it, unmount its file system and mount it again. If a node \
+         cannot start, see docs/guides/runbooks.md.";
     majority_empty(nodes) = "{nodes} have lost their data, and are a majority";
     recover_survivor() =
         "Waiting does not help. If their volumes or disks still exist, attach them again. \

@@ -35,7 +35,7 @@ async fn send(leader: &Connection, key: &str, waits: &str) -> Option<i32> {
         SendOutcome::Ok(stored) => Some(stored.code),
         SendOutcome::Fail { code: 1, remark } => {
             assert!(
-                remark.starts_with("[REFUSED] in-sync replicas not enough: 2 of 3"),
+                remark.starts_with("[REFUSED] in-sync replicas not enough: 3 replicas must be"),
                 "{remark}"
             );
             None

@@ -249,3 +249,22 @@ async fn a_leader_that_loses_its_majority_at_its_election_refuses_without_a_wait
     sleep(Duration::from_secs(3)).await;
     assert_send_refused(&cluster, followers[winner], Duration::from_millis(300)).await;
 }
+
+#[apply(simulated)]
+async fn the_last_follower_counts_the_nodes_and_refuses_without_a_wait() {
+    let mut cluster = Setup::default().start(TOPIC, 1).await;
+    let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    cluster.kill(&[followers[0], leader]);
+    sleep(Duration::from_secs(3)).await;
+    let connection = cluster.connect(followers[1]).await;
+    // The first send ends the pass at the dead leader.
+    send_once(&connection, &Message::new(TOPIC, 0, "first", "body")).await;
+    for key in ["a", "b", "c"] {
+        let begun = tokio::time::Instant::now();
+        let outcome = send_once(&connection, &Message::new(TOPIC, 0, key, "body")).await;
+        let took = begun.elapsed();
+        assert!(took < Duration::from_millis(50), "{key} took {took:?}");
+        let text = format!("{outcome:?}");
+        assert!(text.contains("only 1 of 3 nodes responds"), "{text}");
+    }
+}

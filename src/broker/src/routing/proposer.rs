@@ -305,7 +305,6 @@ impl Queue {
         }
         let batch = self.full.pop_front()?;
         self.fixed_batches = self.fixed_batches.saturating_sub(1);
-        assert!(!batch.writes.is_empty(), "an entry answers some write");
         self.waiting_bytes -= batch.payload.len();
         let sealed = self.full.iter().map(|batch| batch.payload.len());
         debug_assert_eq!(

@@ -84,7 +84,11 @@ impl<N: Send + Sync> Sender<N> {
         let stream = &router.routing.stream;
         let id = stream.next_pass();
         let stall_while_opening = async {
-            sleep(OPENS_WITHIN).await;
+            // A call to a dead leader first waits for a connection, which would delay each refusal.
+            let begun = Instant::now();
+            while begun.elapsed() < OPENS_WITHIN && !router.routing.has_lost_majority() {
+                sleep(TICK).await;
+            }
             let why = format!("{} does not respond", router.routing.names.of(leader));
             loop {
                 let slow = Failure::Busy(why.clone());

@@ -13,7 +13,7 @@ export default {
   no_master: "没有 Master",
   history_without_leader: "与本节点历史相同的节点中没有 Leader",
   majority_lost: "失去了多数派（{voters} 个节点中有 {reachable} 个可达，需要 {needed} 个）",
-  await_majority: "请启动已停止的节点。多数派重新可达后，写入会自动恢复。如果某个节点的运行日志中有输入/输出错误，请停止该节点，卸载其文件系统后再挂载。如果节点无法启动，请参阅 docs/guides/runbooks.md。",
+  await_majority: "多数派重新可达后，写入会自动恢复。如果某个节点的运行日志中有输入/输出错误，请停止该节点，卸载其文件系统后再挂载。如果节点无法启动，请参阅 docs/guides/runbooks.md。",
   majority_empty: "{nodes} 丢失了数据，并且占多数",
   recover_survivor: "等待无法恢复。如果它们的卷或磁盘仍然存在，请重新挂载。否则请参阅 docs/guides/runbooks.md#recover-from-the-last-surviving-node。",
   no_full_log: "运行中的数据节点都缺少见证节点日志尾部之前的日志",
