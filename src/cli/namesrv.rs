@@ -23,6 +23,9 @@ pub(super) struct NamesrvArgs {
         value_name = "FILE"
     )]
     config: Option<PathBuf>,
+    /// Stop when standard input is closed, so that the server does not outlive its parent process
+    #[arg(long, hide = true)]
+    with_parent: bool,
 }
 
 pub(super) fn run(args: &NamesrvArgs) -> CliResult {
@@ -38,7 +41,7 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     let service = Arc::new(service);
     let runtime = runtime(&mut Builder::new_current_thread())?;
     runtime.block_on(async {
-        let mut stop = serve::StopSignals::new(false)?;
+        let mut stop = serve::StopSignals::new(args.with_parent)?;
         let port = config.address.port();
         let bound = listener::bind(&*Env::real().ports, config.address, "listenPort");
         let socket = bound

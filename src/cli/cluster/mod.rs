@@ -62,8 +62,8 @@ pub(super) struct ClusterArgs {
     #[arg(long, value_name = "N", conflicts_with_all = ["nodes", "witness"])]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=4))]
     slaves: Option<u16>,
-    /// Keys for the configuration files of all nodes, such as inSyncReplicas=2
-    #[arg(long, value_name = "KEY=VALUE", num_args = 1..)]
+    /// Set a configuration key on every node; the option may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<Setting>,
     /// Exit after the self-test, with status 0 only if it passed
     #[arg(long)]
@@ -99,9 +99,7 @@ async fn demonstrate(args: &ClusterArgs) -> CliResult {
         last_nodes.for_each(Node::make_witness);
     }
     if args.slaves.is_some() {
-        for (node, broker_id) in planned.iter_mut().zip((0..count).cycle()) {
-            node.broker_id = Some(broker_id);
-        }
+        plan::make_masters_and_slaves(&mut planned, count);
     }
     let files = plan::config_files(&planned, &args.set)?;
     for warning in plan::check_files(&files, &args.set)? {

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,8 @@ pub(super) struct Nodes {
     pub nodes: Vec<Node>,
     /// The process of each node, or `None` after the process has exited.
     children: Vec<Option<ServerProcess>>,
+    /// The standalone name server of master/slave mode. Dropping it kills the process.
+    _name_server: Option<ServerProcess>,
 }
 
 /// Checks that all ports of the nodes are free. The error names the first port that is in use.
@@ -43,13 +46,18 @@ pub(super) fn port_error(port: u16, purpose: &str, error: &std::io::Error) -> Cl
 impl Nodes {
     /// Writes the configuration file of each node, and starts the node.
     pub fn start(nodes: Vec<Node>, files: &[String]) -> Result<Nodes, CliError> {
+        let first = &nodes[0];
         let mut started = Nodes {
+            _name_server: first
+                .broker_id
+                .map(|_| start_name_server(first))
+                .transpose()?,
             nodes,
             children: Vec::new(),
         };
         for (node, text) in started.nodes.iter().zip(files) {
-            write_config(node, text)?;
-            let child = spawn(node)?;
+            write_config(&node.config_file(), text)?;
+            let child = spawn("serve", &node.config_file())?;
             started.children.push(Some(child));
         }
         Ok(started)
@@ -100,7 +108,9 @@ impl Nodes {
                 tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
         }
-        Ok(self.children[at].insert(spawn(&self.nodes[at])?).id())
+        Ok(self.children[at]
+            .insert(spawn("serve", &self.nodes[at].config_file())?)
+            .id())
     }
 
     /// Returns one line for each node that has exited since the last call. The line ends with the
@@ -146,26 +156,35 @@ impl Drop for Nodes {
     }
 }
 
-fn write_config(node: &Node, text: &str) -> Result<(), CliError> {
-    let fail = |what: &str, error: std::io::Error| {
+fn write_config(file: &Path, text: &str) -> Result<(), CliError> {
+    let dir = file.parent().expect("a node's files are in its directory");
+    let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(file, text));
+    written.map_err(|error| {
         CliError::new(format!(
-            "cannot {what} {}: {error}. Choose another directory with --dir",
-            node.dir.display()
+            "cannot write to {}: {error}. Choose another directory with --dir",
+            dir.display()
         ))
-    };
-    std::fs::create_dir_all(&node.dir).map_err(|e| fail("create", e))?;
-    std::fs::write(node.config_file(), text).map_err(|e| fail("write to", e))
+    })
 }
 
-fn spawn(node: &Node) -> Result<ServerProcess, CliError> {
+fn start_name_server(beside: &Node) -> Result<ServerProcess, CliError> {
+    let file = beside.dir.join("namesrv.conf");
+    let port = beside.namesrv_port;
+    write_config(
+        &file,
+        &format!("bindAddress=127.0.0.1\nlistenPort={port}\n"),
+    )?;
+    spawn("namesrv", &file)
+}
+
+/// Starts a server with a configuration file. Its log is beside that file.
+fn spawn(server: &str, file: &Path) -> Result<ServerProcess, CliError> {
     let program = std::env::current_exe()
         .map_err(|e| CliError::new(format!("cannot find the quorumlog executable: {e}")))?;
     let mut command = Command::new(program);
-    command
-        .args(["serve", "--with-parent", "-c"])
-        .arg(node.config_file());
-    ServerProcess::spawn(&mut command, &node.log_file())
-        .map_err(|e| CliError::new(format!("cannot start node {}: {e}", node.label)))
+    command.args([server, "--with-parent", "-c"]).arg(file);
+    ServerProcess::spawn(&mut command, &file.with_extension("log"))
+        .map_err(|e| CliError::new(format!("cannot start {}: {e}", file.display())))
 }
 
 #[cfg(test)]

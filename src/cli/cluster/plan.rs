@@ -61,7 +61,8 @@ pub(super) struct Node {
     pub label: String,
     pub client_port: u16,
     pub peer_port: u16,
-    /// The port of the built-in name server, or 0 if it is disabled.
+    /// The port of the built-in name server, or 0 if it is disabled. In master/slave mode, the
+    /// first node has the port of the standalone name server.
     pub namesrv_port: u16,
     pub grpc_port: u16,
     pub http_port: u16,
@@ -169,6 +170,15 @@ pub(super) fn plan(groups: u16, count: u16, base: u16, dir: &Path) -> Result<Vec
     Ok((0..groups * count).map(node).collect())
 }
 
+/// Turns each group of `count` nodes into a master with slaves. They need a standalone name server,
+/// because a new broker opens its built-in one only after it has asked a name server for its peers.
+pub(super) fn make_masters_and_slaves(nodes: &mut [Node], count: u16) {
+    for (node, broker_id) in nodes.iter_mut().zip((0..count).cycle()) {
+        node.broker_id = Some(broker_id);
+    }
+    nodes[1..].iter_mut().for_each(|node| node.namesrv_port = 0);
+}
+
 /// Returns the keys that place `node` in the cluster.
 fn placement(node: &Node, nodes: &[Node]) -> Vec<(&'static str, String)> {
     let members = nodes.iter().filter(|other| other.group == node.group);
@@ -179,7 +189,10 @@ fn placement(node: &Node, nodes: &[Node]) -> Vec<(&'static str, String)> {
         ("brokerIP1", "127.0.0.1".to_string()),
         ("bindAddress", "127.0.0.1".to_string()),
         ("listenPort", node.client_port.to_string()),
-        ("namesrvListenPort", node.namesrv_port.to_string()),
+        (
+            "namesrvListenPort",
+            node.broker_id.map_or(node.namesrv_port, |_| 0).to_string(),
+        ),
         ("grpcServerPort", node.grpc_port.to_string()),
         ("metricsPromExporterPort", node.http_port.to_string()),
         (
@@ -187,7 +200,7 @@ fn placement(node: &Node, nodes: &[Node]) -> Vec<(&'static str, String)> {
             node.dir.join("store").display().to_string(),
         ),
     ];
-    // Other groups and slaves find a node through the built-in name servers.
+    // Other groups and slaves find a node through the name servers.
     if peers.len() < nodes.len() || node.broker_id.is_some() {
         keys.push(("namesrvAddr", name_servers(nodes).join(";")));
     }
@@ -332,7 +345,7 @@ mod tests {
     #[test]
     fn settings_replace_the_defaults_but_not_the_placement() {
         let mut nodes = plan(1, 2, BASE_PORT, Path::new("/d")).unwrap();
-        (nodes[0].broker_id, nodes[1].broker_id) = (Some(0), Some(1));
+        make_masters_and_slaves(&mut nodes, 2);
         let check = |text: &str| {
             let settings = [text.parse().unwrap()];
             let files = config_files(&nodes, &settings).map_err(|error| error.to_string())?;

@@ -118,10 +118,14 @@ fn a_cluster_with_a_witness_fails_over() {
 #[test]
 #[ignore]
 fn a_master_shows_a_quorum_write_and_a_downgrade() {
-    let quorum = "cluster --slaves 2 --set totalReplicas=3 inSyncReplicas=2";
+    let quorum = "cluster --slaves 2 --set totalReplicas=3 --set inSyncReplicas=2";
     for (keys, writes, code) in [
         ("", "writes: refused", 1),
-        (" enableAutoInSyncReplicas=true", "acknowledged by 1", 0),
+        (
+            " --set enableAutoInSyncReplicas=true",
+            "acknowledged by 1",
+            0,
+        ),
     ] {
         let demo = DemoGroup::start(&format!("{quorum}{keys}"));
         assert_contains(
