@@ -82,7 +82,9 @@ fn the_commands_of_the_readme_and_the_tutorial_work() {
         [start.as_str(), r#"export PATH="$PWD/target/debug:$PATH""#]
     );
     let group = DemoGroup::start(start.strip_prefix("cargo run -- ").expect(start));
-    let outputs = Vec::from_iter(tutorial[2..].iter().map(|command| group.run(command)));
+    let starts_master = |command: &String| command.contains("cluster --slaves");
+    let (first, second) = tutorial.split_at(tutorial.iter().position(starts_master).unwrap());
+    let outputs = Vec::from_iter(first[2..].iter().map(|command| group.run(command)));
     // The last commands read the topic after the leader was killed, and restart that node.
     let [.., messages, restarted, _status] = &outputs[..] else {
         panic!("the tutorial has too few commands");
@@ -91,4 +93,13 @@ fn the_commands_of_the_readme_and_the_tutorial_work() {
     for body in ["one", "two", "three", "four"] {
         assert!(messages.contains(body), "{body} is missing:\n{messages}");
     }
+
+    drop(group);
+    let group = DemoGroup::start(second[0].strip_prefix("quorumlog ").unwrap());
+    assert!(group.output.contains("by 2 replica(s)"), "{}", group.output);
+    let output: String = second[1..]
+        .iter()
+        .map(|command| group.run(command))
+        .collect();
+    assert!(output.contains("by 1 replica(s)"), "{output}");
 }
