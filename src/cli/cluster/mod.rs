@@ -101,8 +101,9 @@ async fn demonstrate(args: &ClusterArgs) -> CliResult {
     if args.slaves.is_some() {
         plan::make_masters_and_slaves(&mut planned, count);
     }
+    plan::check_reuse(&dir.path, &planned[0], count)?;
     let files = plan::config_files(&planned, &args.set)?;
-    for warning in plan::check_files(&files, &args.set)? {
+    for warning in plan::check_files(&files, count, &args.set)? {
         print(&format!("warning: {warning}"));
     }
     nodes::check_ports(&planned)?;

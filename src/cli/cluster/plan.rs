@@ -248,20 +248,35 @@ pub(super) fn config_files(nodes: &[Node], settings: &[Setting]) -> Result<Vec<S
                 )));
             }
         }
-        let line =
-            |(key, value): (&&str, &&str)| format!("{key}={}\n", value.replace('\\', "\\\\"));
+        let line = |(key, value): (&&str, &&str)| {
+            format!(
+                "{key}={}\n",
+                value.replace('\\', "\\\\").replace('\n', "\\n")
+            )
+        };
         let lines: String = keys.iter().map(line).collect();
         Ok(format!("# Written by `quorumlog cluster`.\n{lines}"))
     };
     nodes.iter().map(file).collect()
 }
 
-/// Fails if a file is invalid. Returns the first node's warnings about the user's `settings`.
-pub(super) fn check_files(files: &[String], settings: &[Setting]) -> Result<Vec<String>, CliError> {
+/// Fails if a file is invalid for a group of `count` nodes.
+/// Returns the first node's warnings about the user's `settings`.
+pub(super) fn check_files(
+    files: &[String],
+    count: u16,
+    settings: &[Setting],
+) -> Result<Vec<String>, CliError> {
     let parsed = files.iter().map(|text| Config::parse(text, "broker.conf"));
     let configs = parsed
         .collect::<Result<Vec<_>, _>>()
         .map_err(CliError::of)?;
+    let needed = configs[0].acks.in_sync_min;
+    if needed > count.into() {
+        return Err(CliError::new(format!(
+            "these keys need {needed} replicas, but the group has {count}. Lower inSyncReplicas, or add nodes"
+        )));
+    }
     let is_asked = |warning: &&String| settings.iter().any(|set| warning.contains(&set.key));
     Ok(configs[0]
         .warnings
@@ -269,6 +284,28 @@ pub(super) fn check_files(files: &[String], settings: &[Setting]) -> Result<Vec<
         .filter(is_asked)
         .cloned()
         .collect())
+}
+
+/// Fails if `dir` has the data of a group in the other mode, or with more than `count` nodes.
+pub(super) fn check_reuse(dir: &Path, first: &Node, count: u16) -> Result<(), CliError> {
+    let Ok(earlier) = std::fs::read_to_string(first.config_file()) else {
+        return Ok(());
+    };
+    let had_slaves = earlier.contains("\nbrokerId=");
+    let nodes = (0..)
+        .take_while(|at| dir.join(format!("n{at}")).exists())
+        .count();
+    if had_slaves == first.broker_id.is_some() && nodes <= count.into() {
+        return Ok(());
+    }
+    let option = match had_slaves {
+        true => format!("--slaves {}", nodes - 1),
+        false => format!("--nodes {nodes}"),
+    };
+    Err(CliError::new(format!(
+        "{} has the data of a cluster with {option}. Pass that option, or another --dir",
+        dir.display()
+    )))
 }
 
 /// Returns the addresses of the nodes' built-in name servers.
@@ -349,7 +386,7 @@ mod tests {
         let check = |text: &str| {
             let settings = [text.parse().unwrap()];
             let files = config_files(&nodes, &settings).map_err(|error| error.to_string())?;
-            let warnings = check_files(&files, &settings).map_err(|error| error.to_string())?;
+            let warnings = check_files(&files, 2, &settings).map_err(|error| error.to_string())?;
             Ok::<_, String>((files, warnings))
         };
         let (files, warnings) = check("brokerRole=ASYNC_MASTER").unwrap();
@@ -363,7 +400,29 @@ mod tests {
                 .unwrap_err()
                 .contains("inSyncReplicas")
         );
+        assert!(
+            check("inSyncReplicas=3")
+                .unwrap_err()
+                .contains("but the group has 2")
+        );
         assert!(check("listenPort=1").unwrap_err().contains("--base-port"));
+    }
+
+    #[test]
+    fn a_directory_is_not_reused_in_another_mode_or_with_fewer_nodes() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut nodes = plan(1, 3, BASE_PORT, dir.path()).unwrap();
+        let voter = nodes[0].clone();
+        make_masters_and_slaves(&mut nodes, 3);
+        for (node, text) in nodes.iter().zip(config_files(&nodes, &[]).unwrap()) {
+            std::fs::create_dir(&node.dir).unwrap();
+            std::fs::write(node.config_file(), text).unwrap();
+        }
+        check_reuse(dir.path(), &nodes[0], 4).unwrap();
+        for (first, count) in [(&voter, 3), (&nodes[0], 2)] {
+            let error = check_reuse(dir.path(), first, count).unwrap_err();
+            assert!(error.to_string().contains("--slaves 2"), "{error}");
+        }
     }
 
     #[test]
