@@ -132,9 +132,24 @@ impl Broker {
     pub async fn ask<T>(&self, call: &Call<T>) -> Result<T, MoveError> {
         let ask = async |node: &Connection| node.ask(call).await;
         let result = Box::pin(self.attempt(ask)).await;
-        let others = self.group.addresses.iter();
-        let others = others.filter(|other| self.is_quorumlog() && **other != self.address);
-        let result = Box::pin(self.connector.retry_denied(result, others, ask)).await;
+        if let Err(error) = &result
+            && self.is_quorumlog()
+        {
+            // The call is idempotent, so the failure of one node need not end the search.
+            for other in self
+                .group
+                .addresses
+                .iter()
+                .filter(|other| **other != self.address)
+            {
+                let retry = self
+                    .connector
+                    .retry_denied(Err(error.clone()), [other], ask);
+                if let Ok(value) = Box::pin(retry).await {
+                    return Ok(value);
+                }
+            }
+        }
         result.map_err(MoveError::at(&self.address))
     }
 
