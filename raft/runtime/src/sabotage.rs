@@ -378,6 +378,8 @@ registry! {
     OutdatedSkipKept = "outdated-skip-kept";
     /// The leader skips messages by its own filter, although a peer knows another one.
     PeersFiltersIgnored = "peers-filters-ignored";
+    /// The leader skips messages although a working peer has not stated its filters.
+    SilentPeerAgrees = "silent-peer-agrees";
     /// The hold of a write ends while an elected leader takes over.
     TakeoverRefuses = "takeover-refuses";
     /// A protected group keeps an offset beyond the end of its queue.

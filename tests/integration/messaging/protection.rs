@@ -165,6 +165,31 @@ async fn a_wider_filter_that_only_a_follower_knows_holds_the_log() {
 }
 
 #[apply(simulated)]
+async fn a_short_stall_of_a_follower_hides_no_filter() {
+    let mut cluster = Setup::default().with_all(&KEYS).start("t", 1).await;
+    let (to, at) = (cluster.connect_leader().await, cluster.followers().await[0]);
+    keep(&to, "kept").await;
+    let _member = join(&cluster, "c", "rare").await;
+    let follower = cluster.connect(at).await;
+    let wider = [Consumer::new("kept", "t", "*", 2)];
+    follower.heartbeat("c", &[], &wider).await.unwrap();
+    send_common(&to, "wanted").await;
+    for _ in 0..5 {
+        cluster.pause(at);
+        sleep(Duration::from_secs(2)).await;
+        cluster.resume(at);
+        sleep(Duration::from_millis(300)).await;
+    }
+    let first = min_offset(&to, "t", 0).await.unwrap();
+    assert_eq!(first, 0, "skipped during the stall");
+
+    // A node that has failed must not stop the sends of the group.
+    cluster.pause(at);
+    sleep(Duration::from_secs(5)).await;
+    assert!(min_offset(&to, "t", 0).await.unwrap() > 0);
+}
+
+#[apply(simulated)]
 async fn the_lag_of_a_protected_group_includes_a_retry_topic_that_it_never_pulls() {
     let cluster = Setup::single().start("t", 1).await;
     let to = cluster.connect(0).await;

@@ -219,7 +219,7 @@ impl Forwarding {
     }
 
     /// Returns the peers to query. An unreachable peer would make every query wait for its timeout.
-    fn reachable_peers(&self) -> impl Iterator<Item = NodeId> {
+    pub fn reachable_peers(&self) -> impl Iterator<Item = NodeId> {
         let unreachable = self.group.unreachable_peers(UNREACHABLE_AFTER);
         let peers = self.group.others().into_iter();
         peers.filter(move |node| !unreachable.contains(node))

@@ -248,12 +248,15 @@ async fn unmatched(
     Ok(found)
 }
 
-/// Returns whether a peer knows a member or a filter that this node lacks. A node that has just
+/// Returns whether a peer may know a member or a filter that this node lacks. A node that has just
 /// started has not received all heartbeats, and any node can miss one.
 async fn peers_disagree(node: &Retention, group: &str, topic: &str, filter: u64) -> bool {
     let lists = node.routing.connection_lists(group, Some(topic)).await;
+    if lists.lacks_a_peer && !sabotage::on(Sabotage::SilentPeerAgrees) {
+        return true;
+    }
     let members = node.clients.registry().members(group);
-    lists.iter().any(|list| {
+    lists.bodies.iter().any(|list| {
         let mut clients = list["connectionSet"].as_array().into_iter().flatten();
         let subscription = connections::subscription_in(list, topic);
         let has_other_filter = subscription.is_some_and(|data| filter_hash(&data) != filter)

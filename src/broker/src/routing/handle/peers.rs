@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorumlog_api::{Caller, ClientRequest, ClientResponse, NodeReportRequest};
+use futures_util::future::join_all;
+use quorumlog_api::{Caller, ClientRequest, ClientResponse, Failure, NodeReportRequest};
 use quorumlog_protocol::codes::request as code;
 use quorumlog_protocol::frame::Frame;
 use quorumlog_protocol::header::SentExt;
@@ -18,6 +19,15 @@ use crate::routing::request::{RESPONSE_MARGIN, Request};
 
 /// The timeout of a query to all peers.
 pub(crate) const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The members of a consumer group that the peers know.
+#[derive(Default)]
+pub(crate) struct ConnectionLists {
+    /// The responses to `GET_CONSUMER_CONNECTION_LIST`.
+    pub bodies: Vec<Value>,
+    /// Whether a peer has not responded although it works. A failed or slow node does not count.
+    pub lacks_a_peer: bool,
+}
 
 impl Routing {
     /// Sends a request to all reachable peers, and returns the responses that arrive within 500 ms.
@@ -38,19 +48,50 @@ impl Routing {
             .await
     }
 
-    /// Returns the bodies with which the peers answer `GET_CONSUMER_CONNECTION_LIST`. With a
-    /// `topic`, each also says whether its members have different filters for that topic.
-    pub(crate) async fn connection_lists(&self, group: &str, topic: Option<&str>) -> Vec<Value> {
+    /// Asks the reachable peers for the members of a consumer group. With a `topic`, each peer also
+    /// says whether its members have different filters for that topic.
+    pub(crate) async fn connection_lists(
+        &self,
+        group: &str,
+        topic: Option<&str>,
+    ) -> ConnectionLists {
         let mut fields = SentExt::new();
         fields.push("consumerGroup", group);
         if let Some(topic) = topic {
             fields.push("topic", topic);
         }
         let frame = Frame::request(code::GET_CONSUMER_CONNECTION_LIST, &fields);
-        let responses = self.ask_peers(ClientRequest::Admin(Box::new(frame))).await;
-        let replies = responses.into_iter().filter_map(ClientResponse::into_reply);
-        let bodies = replies.filter_map(|reply| serde_json::from_slice(&reply.body).ok());
-        bodies.collect()
+        let request = Request::new(
+            ClientRequest::Admin(Box::new(frame)),
+            Caller::NODE,
+            Instant::now(),
+        );
+        let give_up = request.arrived + PEER_QUERY_TIMEOUT;
+        let ask = async |peer| (peer, self.forwarding.ask(peer, &request, give_up).await);
+        let mut lists = ConnectionLists::default();
+        for (peer, answer) in join_all(self.forwarding.reachable_peers().map(ask)).await {
+            match answer {
+                Ok(Some((Ok(response), _))) => {
+                    let body = response
+                        .into_reply()
+                        .map(|reply| reply.body)
+                        .unwrap_or_default();
+                    lists.bodies.extend(serde_json::from_slice::<Value>(&body));
+                }
+                // The peer has no member of the group, or serves no clients yet.
+                Ok(Some((Err(Failure::Invalid { .. }), _)) | None) => {}
+                _ => lists.lacks_a_peer |= self.keeps_up(peer),
+            }
+        }
+        lists
+    }
+
+    /// Returns whether `peer` is a data node that is in sync with this leader, and not slow.
+    fn keeps_up(&self, peer: NodeId) -> bool {
+        let is_witness = self.group.view().borrow().witnesses.contains(&peer);
+        let speeds = self.group.speeds().replicas;
+        let trails = speeds.get(&peer).is_some_and(|speed| speed.trails);
+        !is_witness && !trails && self.acks.in_sync().contains(&peer)
     }
 
     /// Like [`Routing::ask_peers`], for one peer. Returns `None` if the peer does not respond in

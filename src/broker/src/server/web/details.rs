@@ -138,7 +138,7 @@ fn retries(node: &Node, group: &str) -> Value {
 
 /// Returns the members of a consumer group on all nodes that respond, with their subscriptions.
 pub(super) async fn members(node: &Node, group: &str) -> Value {
-    let others = node.routing.connection_lists(group, None).await;
+    let others = node.routing.connection_lists(group, None).await.bodies;
     let lists: Vec<Value> = own_members(node, group).into_iter().chain(others).collect();
     let clients = lists
         .iter()
