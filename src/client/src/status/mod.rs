@@ -1,7 +1,7 @@
 //! Status reports of nodes and groups, and the decisions that nodes and tools both derive from
 //! them.
 //!
-//! A node builds its report in the broker's `handlers::status`. Except for [`probe`], the functions
+//! A node builds its report in the broker's `handlers::status`. Except for [`probe()`], the functions
 //! here are pure.
 
 mod backup;

@@ -1,4 +1,4 @@
-//! The methods of [`Routing`](super::Cluster), by subject.
+//! The methods of [`Routing`](super::Routing), by subject.
 
 pub(super) mod freshness;
 pub(super) mod leadership;
