@@ -382,6 +382,8 @@ registry! {
     SilentPeerAgrees = "silent-peer-agrees";
     /// The hold of a write ends while an elected leader takes over.
     TakeoverRefuses = "takeover-refuses";
+    /// Two short pauses make a replica slow.
+    PausesAreSlow = "pauses-are-slow";
     /// A protected group keeps an offset beyond the end of its queue.
     OffsetBeyondEndKept = "offset-beyond-end-kept";
     /// A protected group holds the log for messages that its filter excludes.

@@ -121,6 +121,35 @@ async fn auto_in_sync_replicas_lowers_the_required_acks() {
     check_results(&keys, &rows).await;
 }
 
+/// The pauses drift against the seconds in which the leader measures, so that two of them touch
+/// four consecutive seconds.
+#[apply(simulated)]
+async fn short_pauses_of_a_replica_cause_no_downgrade() {
+    let setup = Setup::default()
+        .with("inSyncReplicas", "3")
+        .with("enableAutoInSyncReplicas", "true");
+    let mut cluster = setup.start(TOPIC, 1).await;
+    let at = cluster.leader().await;
+    let follower = (at + 1) % cluster.len();
+    let leader = cluster.connect(at).await;
+    let changes = async || leader.runtime_info().await.unwrap()["inSyncChanges"].clone();
+    sleep(SETTLED).await;
+    let before = changes().await;
+    for number in 0..12 {
+        let next = Instant::now() + Duration::from_millis(2100);
+        cluster.pause(follower);
+        let resume = async {
+            sleep(Duration::from_millis(700)).await;
+            cluster.resume(follower);
+        };
+        let key = number.to_string();
+        let (result, ()) = tokio::join!(send(&leader, &key, "true"), resume);
+        assert_eq!(result, STORED);
+        tokio::time::sleep_until(next).await;
+    }
+    assert_eq!(changes().await, before, "the set has changed");
+}
+
 /// The three configurations differ only in ports and paths. Each node finds its own address in
 /// `controllerAddr` and keeps it across restarts.
 #[apply(simulated)]

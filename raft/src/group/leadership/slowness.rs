@@ -2,9 +2,10 @@
 //!
 //! A replica is *late* in a second in which its oldest missing entry gets older than the round trip
 //! plus [`WAIT_MAX`], plus the time of its largest request on a supported link. It is *slow* if it
-//! is late in each of four seconds, while the leader's whole output stays below
-//! [`SUPPORTED_RATE`]. Neither a flood on supported links nor an idle group is therefore slow. No
-//! timeout could replace this rule, because admission keeps every wait short.
+//! is late in each of four seconds and entries wait for it during half of that time, while the
+//! leader's whole output stays below [`SUPPORTED_RATE`]. Neither a flood on supported links nor an
+//! idle group is therefore slow. No timeout could replace this rule, because admission keeps every
+//! wait short.
 //!
 //! The in-sync set, the resignation of a leader and the status all use this definition. Slowness
 //! never closes the gate, and never withholds a heartbeat: a trickle is better than nothing.
@@ -25,6 +26,9 @@ const TCP_WINDOW_INITIAL: u64 = 14_600;
 /// The number of consecutive late seconds that make a replica slow. The first and the last one may
 /// be late for only a moment, so with three of them a single stall of 1.3 s could suffice.
 const LATE_SECONDS: usize = 4;
+/// The time within those seconds for which entries must have waited. Two short pauses can touch
+/// four seconds, and must not cost a copy or an election.
+const BUSY_MIN: Duration = Duration::from_secs(2);
 /// No write waits for an entry of this age. A smaller lag also shrinks by chance.
 const CATCH_UP_WAIT_MIN: Duration = Duration::from_millis(2600);
 
@@ -85,11 +89,12 @@ impl Second {
 pub struct Speed {
     /// The highest age of the oldest entry that the replica lacked in the last second.
     pub wait: Duration,
-    /// The bytes that the leader has sent to the replica in the last second.
+    /// The bytes per second that the leader has sent to the replica in the last four seconds. One
+    /// second would often show nothing on a narrow link, because the socket takes bytes in bursts.
     pub bytes_per_second: u64,
     /// Whether the replica was late in the last second.
     pub is_late: bool,
-    /// Whether it was late in each of the last four seconds, for any cause.
+    /// Whether it was late in each of the last four seconds and for half of them, for any cause.
     pub trails: bool,
     /// Whether it trails although the leader's output is low.
     pub is_slow: bool,
@@ -113,16 +118,19 @@ impl Trend {
             seconds.pop_front();
         }
         seconds.push_back(second);
-        let trails = seconds.len() == LATE_SECONDS && seconds.iter().all(Second::is_late);
+        let busy: Duration = seconds.iter().map(|second| second.busy).sum();
+        let trails = seconds.len() == LATE_SECONDS
+            && seconds.iter().all(Second::is_late)
+            && (busy >= BUSY_MIN || sabotage::on(Sabotage::PausesAreSlow));
         let output: u64 = seconds.iter().map(|second| second.output).sum();
         // The pauses between large messages must not count, or a supported link would look narrow.
-        let busy: Duration = seconds.iter().map(|second| second.busy).sum();
         let is_narrow = (output as f64) < SUPPORTED_RATE as f64 * busy.as_secs_f64();
         let is_slow = trails && (is_narrow || sabotage::on(Sabotage::FloodIsSlow));
+        let sent: u64 = seconds.iter().map(|second| second.rate).sum();
         let pairs = || seconds.iter().zip(seconds.iter().skip(1));
         Speed {
             wait: second.wait,
-            bytes_per_second: second.rate,
+            bytes_per_second: sent / seconds.len() as u64,
             is_late: second.is_late(),
             trails,
             is_slow,
@@ -163,7 +171,7 @@ mod tests {
         Second {
             wait: ms("prompt", 300, 200),
             leader_wait: ms("disks", 0, 60),
-            busy: ms("pauses", 1000, 500),
+            busy: ms("pauses", 1000, 500) - ms("brief", 0, 700),
             round_trip: ms("distant", 1, 150),
             output: if has("flood") { 6_000_000 } else { 3_000_000 },
             heartbeat: has("longer").then_some(Duration::from_millis(150)),
@@ -189,6 +197,7 @@ mod tests {
             ("- - - large", (false, false, false)),
             ("flood flood flood flood+queue", (true, false, false)),
             ("pauses pauses pauses pauses", (true, false, false)),
+            ("brief brief brief brief", (false, false, false)),
         ] {
             let mut trend = Trend::default();
             let speeds = seconds.split(' ').map(|words| trend.add(second(words)));

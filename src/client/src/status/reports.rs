@@ -437,7 +437,7 @@ pub struct Replica {
     /// The highest age of the oldest entry that the member lacked in the last second, in ms. It is
     /// absent unless the member responds. Versions before 1.3.0 send none.
     pub wait_ms: Option<u64>,
-    /// The bytes that the leader has sent to the member in that second.
+    /// The bytes per second that the leader has sent to the member in the last four seconds.
     pub bytes_per_second: Option<u64>,
     /// Whether the member is slow, and is not just catching up.
     pub is_slow: bool,
