@@ -6,6 +6,7 @@ use quorumlog_protocol::codes::request;
 
 use super::{PATIENCE, TOPIC, route_at};
 use crate::common::prelude::*;
+use crate::security::fixture::{http, prepare, web};
 
 pub(super) fn single(cluster: &str, name: &str) -> String {
     format!(
@@ -75,6 +76,34 @@ async fn a_new_name_server_denies_no_topic_of_a_group_that_has_not_registered() 
     old.configure(0, &both);
     old.restart_dead().await;
     until_routed(server, &["old"]).await;
+}
+
+/// The HTTP port is not simulated.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
+async fn a_group_with_messages_is_ready_although_another_group_does_not_register() {
+    let other = Setup::single().with("brokerName", "other");
+    let other = other.start(TOPIC, 1).await;
+    let mut own = prepare(Setup::single()).await;
+    let both = format!(
+        "namesrvAddr={};{}",
+        other.name_server(0),
+        own.name_server(0)
+    );
+    own.configure(0, &both);
+    own.spawn(0);
+    let probe = async || http(web(&own, 0), "/readyz?for=response", None).await.0;
+    sleep(Duration::from_secs(5)).await;
+    crate::common::pair::create_topic(&own.connect(0).await, TOPIC).await;
+    assert_eq!(probe().await, 503);
+    let message = Message::new(TOPIC, 0, "key", "body".to_owned());
+    assert!(
+        send_once(&own.connect(0).await, &message)
+            .await
+            .stored()
+            .is_some()
+    );
+    assert_eq!(probe().await, 200);
 }
 
 #[apply(simulated)]

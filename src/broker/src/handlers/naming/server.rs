@@ -86,9 +86,15 @@ pub(crate) trait NameServer: Send + Sync + 'static {
 }
 
 impl Naming {
-    /// Returns whether the node runs a name server that does not serve routes yet.
-    pub fn refuses_clients(&self) -> bool {
-        self.config.namesrv_port != 0 && !self.is_warm()
+    /// Returns whether the node's name server does not serve routes yet, and no client needs the
+    /// node for anything else.
+    pub fn delays_readiness(&self) -> bool {
+        // Another group may never register. That must not take a group in use from its clients.
+        let is_in_use = || {
+            let has_messages = |topic: &String| self.store.newest_store_time(topic).is_some();
+            self.started.elapsed() >= WARM_UP && self.store.topic_names().iter().any(has_messages)
+        };
+        self.config.namesrv_port != 0 && !self.is_warm() && !is_in_use()
     }
 }
 

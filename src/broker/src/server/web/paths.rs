@@ -301,7 +301,7 @@ impl Site {
                 Err(unavailable("not ready: this node is stopping"))
             }
             // A pod has one readiness for all Services, including that of the name servers.
-            "/readyz" if query.text("for") == "response" && node.naming.refuses_clients() => {
+            "/readyz" if query.text("for") == "response" && node.naming.delays_readiness() => {
                 Err(unavailable(
                     "not ready: this name server waits for other broker groups to register",
                 ))
