@@ -15,9 +15,17 @@ use crate::CliError;
 /// The time to wait for the other name servers after the first name server has listed a group.
 const GRACE: Duration = Duration::from_millis(300);
 
-/// The name servers of a larger `quorumlog cluster`, which can outlive those of [`NAMESRV`].
-const FURTHER_NAMESRV: &str = "127.0.0.1:9879;127.0.0.1:9880;127.0.0.1:9881;127.0.0.1:9882;\
-                               127.0.0.1:9883;127.0.0.1:9884;127.0.0.1:9885";
+/// The ports of the name server and of the broker of each further node of a large
+/// `quorumlog cluster`. These nodes can outlive those of [`NAMESRV`].
+const FURTHER_NODES: [(u16, u16); 7] = [
+    (9879, 30941),
+    (9880, 30951),
+    (9881, 30961),
+    (9882, 30971),
+    (9883, 30981),
+    (9884, 30991),
+    (9885, 31001),
+];
 
 /// The options that select the brokers to which a command connects.
 #[derive(clap::Args, Clone, Debug)]
@@ -82,14 +90,11 @@ impl ServerArgs {
                 ..BrokerGroup::default()
             }]);
         }
-        let all =
-            self.ask_name_servers(timeout)
-                .or_else(|error| match self.namesrv == NAMESRV {
-                    true => ServerArgs::all_of(FURTHER_NAMESRV)
-                        .ask_name_servers(timeout)
-                        .or(Err(error)),
-                    false => Err(error),
-                })?;
+        let all = self.ask_name_servers(timeout).or_else(|error| {
+            let is_local = self.namesrv == NAMESRV;
+            let groups = is_local.then(|| rest_of_demonstration(timeout));
+            groups.flatten().ok_or(error)
+        })?;
         let allows =
             |wanted: &Option<String>, name| wanted.as_ref().is_none_or(|only| only == name);
         let selected = all.iter().filter(|group| {
@@ -236,6 +241,23 @@ pub(crate) fn concurrently<I: Send, T: Send>(
     })
 }
 
+/// Returns the groups of a `quorumlog cluster` whose first three nodes are down.
+fn rest_of_demonstration(timeout: Duration) -> Option<Vec<BrokerGroup>> {
+    let servers = FURTHER_NODES.map(|(port, _)| format!("127.0.0.1:{port}"));
+    let groups = ServerArgs::all_of(&servers.join(";")).ask_name_servers(timeout);
+    groups.ok().filter(|groups| is_demonstration(groups))
+}
+
+/// Any other cluster may use those ports for its name servers, and no command must act on it.
+fn is_demonstration(groups: &[BrokerGroup]) -> bool {
+    let brokers = FURTHER_NODES.map(|(_, port)| format!("127.0.0.1:{port}"));
+    let mut addresses = groups.iter().flat_map(|group| &group.addresses);
+    groups
+        .iter()
+        .all(|group| group.name.starts_with("RaftNode"))
+        && addresses.any(|address| brokers.contains(address))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -267,6 +289,22 @@ mod tests {
             let text = error.to_string();
             assert!(text.contains(advice), "{text}");
             assert_eq!(text.contains(demonstration), advice == demonstration);
+        }
+    }
+
+    #[test]
+    fn only_a_large_demonstration_is_found_at_the_further_ports() {
+        for (name, port, expected) in [
+            ("RaftNode00", 30941, true),
+            ("RaftNode00", 30911, false),
+            ("broker-a", 30941, false),
+        ] {
+            let group = BrokerGroup {
+                name: name.into(),
+                addresses: vec![format!("127.0.0.1:{port}")],
+                ..BrokerGroup::default()
+            };
+            assert_eq!(is_demonstration(&[group]), expected, "{name} {port}");
         }
     }
 }
