@@ -25,6 +25,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::bounds::{ClientsError, check_name};
 use self::bounds::{GROUPS_PER_CLIENT_MAX, check_bounds};
+use self::group::Consumers;
 use self::group::{Channel, Member, MemberConnection};
 pub(crate) use self::group::{Connected, Filters, Location};
 use self::state::{Kind, Registration, State, registrations_of};
@@ -275,6 +276,15 @@ impl Registry {
         topic.is_some_and(|topic| !topic.is_agreed())
     }
 
+    /// Returns whether a group has members, and none of them uses the offsets at the broker.
+    pub fn only_broadcasts(&self, group: &str) -> bool {
+        let state = self.state.read();
+        state
+            .consumers
+            .get(group)
+            .is_some_and(Consumers::only_broadcasts)
+    }
+
     /// Returns each group and topic for which the members have long had different filters, sorted.
     /// With `only`, the other groups are omitted.
     pub fn conflicts(&self, only: Option<&str>) -> Vec<(String, String)> {
@@ -286,6 +296,10 @@ impl Registry {
         let lasts = |since: Instant| since.elapsed() >= CONFLICT_REPORTED_AFTER;
         let mut conflicts = Vec::new();
         for (name, group) in groups {
+            // These members share no offset, and each of their pulls has its own filter.
+            if group.consume_type == ConsumeType::Actively && group.only_broadcasts() {
+                continue;
+            }
             let topics = group.topics.iter();
             let topics = topics.filter(|(_, topic)| topic.conflict_since.is_some_and(lasts));
             conflicts.extend(topics.map(|(topic, _)| (name.clone(), topic.clone())));

@@ -216,7 +216,9 @@ async fn without_deletion(node: &Retention, is_due: bool) -> Result<Progress, Fa
     } else if node.routing.check_space(WriteKind::Messages).is_err() && is_purged(node) {
         match node.deletion_effect() {
             DeletionEffect::Frees => Some(Hindrance::NothingDue),
-            _ => Some(Hindrance::FreesNothing),
+            DeletionEffect::FreesNothing => Some(Hindrance::FreesNothing),
+            // The space may still return, so no snapshot is to blame yet.
+            DeletionEffect::Awaited => None,
         }
     } else {
         None

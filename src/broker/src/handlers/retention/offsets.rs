@@ -18,6 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use quorumlog_api::{Cause, Failure};
+use quorumlog_limits::LogRateLimit;
 use quorumlog_protocol::body::connections;
 use quorumlog_protocol::filter::{Filter, lists_tag};
 use quorumlog_protocol::message::Record;
@@ -199,6 +200,17 @@ pub(super) async fn skip_unmatched(
             && is_still_unmatched(node, &key, &tested)
             && !sabotage::on(Sabotage::UnmatchedMessagesHold)
         {
+            static LINES: LogRateLimit = LogRateLimit::new();
+            if let Some(suppressed) = LINES.allow() {
+                tracing::info!(
+                    group,
+                    topic,
+                    queue,
+                    ?offsets,
+                    suppressed,
+                    "a protected group skips the messages that its filter excludes"
+                );
+            }
             commits.push(commit(&key, offsets.end, tested.since));
             node.skipped.add(key, tested);
         }

@@ -45,8 +45,7 @@ impl Lag {
 
 fn lags_of(node: &Node, group: &str) -> Vec<Lag> {
     // The offsets from before a change to broadcasting stand still for ever.
-    if node.clients.registry().registered(group, "").broadcasting && !node.store.is_protected(group)
-    {
+    if node.clients.registry().only_broadcasts(group) && !node.store.is_protected(group) {
         return Vec::new();
     }
     let lag = |queues: &[QueueLag]| Lag {

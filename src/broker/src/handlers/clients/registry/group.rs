@@ -71,6 +71,7 @@ pub(super) struct Member {
     pub topics_permit: Option<Permit>,
     /// The fingerprint of the heartbeat that supplied the member's subscriptions.
     pub fingerprint: Option<i64>,
+    pub is_broadcasting: bool,
 }
 
 pub(super) struct MemberConnection {
@@ -85,6 +86,10 @@ pub(super) struct MemberConnection {
 /// the last heartbeat's topics to the whole group, so members with different topics overwrite each
 /// other.
 impl Consumers {
+    pub fn only_broadcasts(&self) -> bool {
+        self.members.values().all(|member| member.is_broadcasting)
+    }
+
     /// Adds the subscriptions of a member whose filters were `before`, and returns their filters.
     /// Calls `on_change` with each topic whose waiting polls may now have an outdated filter.
     pub fn subscribe(

@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_limits::{Exceeded, Permit};
-use quorumlog_protocol::body::{ConsumerData, Heartbeat, Subscription};
+use quorumlog_protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription};
 
 use super::bounds::{ClientsError, REGISTRATION_BYTES, subscription_bytes, topic_list_bytes};
 use super::filter_changes::FilterChanges;
@@ -140,6 +140,7 @@ impl State {
         let new_member = !group.members.contains_key(client);
         let member = group.members.entry(client.to_string()).or_default();
         member.connections.insert(location, connection);
+        member.is_broadcasting = data.message_model == MessageModel::Broadcasting;
         if heartbeat.without_subscriptions {
             return new_member;
         }

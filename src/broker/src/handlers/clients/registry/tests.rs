@@ -382,3 +382,28 @@ fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
     assert!(clients.state.read().producers.is_empty() && clients.producer("a", |_| true).is_none());
     assert!(clients.state.read().producer_groups.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_group_counts_as_broadcasting_only_if_all_members_broadcast() {
+    use MessageModel::{Broadcasting, Clustering};
+    for (first, expected) in [(Broadcasting, (true, 0)), (Clustering, (false, 1))] {
+        let clients = registry();
+        let channels = [channel(1), channel(2)];
+        for (at, (tag, message_model)) in
+            [("A", first), ("B", Broadcasting)].into_iter().enumerate()
+        {
+            let data = ConsumerData {
+                consume_type: ConsumeType::Actively,
+                message_model,
+                ..consumer("g", vec![subscription("t", tag, 1)])
+            };
+            let heartbeat = heartbeat(tag, vec![data]);
+            clients
+                .heartbeat(&channels[at], CALLER, &heartbeat)
+                .unwrap();
+        }
+        tokio::time::advance(CONFLICT_REPORTED_AFTER).await;
+        let found = (clients.only_broadcasts("g"), clients.conflicts(None).len());
+        assert_eq!(found, expected, "{first:?}");
+    }
+}
