@@ -69,7 +69,8 @@ backup:
   # An existing claim with ReadWriteMany, such as a network file system. Empty means no backups.
   claimName: ""
   schedule: "0 3 * * *"
-  # The number of backups of each group. The claim needs room for one more.
+  # The number of backups of each group. The claim needs room for one more, and after a recovery
+  # for the earlier backups, until you remove them.
   keep: 7
   # The age of the last successful backup at which QuorumlogBackupIsOld fires.
   alertAfterHours: 30

@@ -479,6 +479,29 @@ def test_each_storage_keeps_the_backups_of_a_group_that_has_formed_again(kind, g
     assert len(backups()) == 1 and backups() != before
 
 
+@pytest.mark.parametrize("kind", ["directory", "repository"])
+def test_each_storage_reports_a_group_that_was_rolled_back(kind, groups, out):
+    storage = out / "store/storage"
+    (storage / "broker-a").mkdir(parents=True)
+    node = start_broker(groups)
+    schedule = Schedule(out, node, keep=1, **{kind: str(storage)})
+    with node.paused():
+        run("cp", "-a", node.store, out / "store/snapshot")
+    send(node, 20)
+    schedule.take()
+    [longer] = schedule.ids()
+    with node.killed():
+        shutil.rmtree(node.store)
+        (out / "store/snapshot").rename(node.store)
+    for _ in range(2):
+        time.sleep(1)
+        assert "has lost messages" in schedule.take(status=1)
+        assert longer in schedule.ids() and len(schedule.ids()) == 2
+    schedule.await_status("failed in the step compare")
+    run("sh", schedule.script, "remove", longer)
+    schedule.take()
+
+
 class TwoHistories:
     """Production and a second group with its data, whose schedules share one storage."""
 
@@ -534,7 +557,9 @@ def test_no_history_deletes_the_backups_of_another(kind, origin, groups, options
     assert all(name in status for name in foreign)
 
     # Both timers fire at midnight.
-    in_parallel(Schedule.take, [production, other])
+    # The clone has the address of production, so its shorter log looks like a rollback.
+    statuses = {production: 0, other: int(origin == "cloned")}
+    in_parallel(lambda schedule: schedule.take(status=statuses[schedule]), [production, other])
     assert len(production.ids()) == 4
     run("sh", production.script, "remove", *production.state()["other_backups"][-1:])
     assert len(production.ids()) == 3
@@ -577,8 +602,8 @@ def test_the_rotation_notices_a_loss_after_an_upgrade_and_after_a_return(groups,
     with node.killed():
         shutil.rmtree(node.store)
         (out / "store/snapshot").rename(node.store)
-    take(options.binary)
-    kept = take(options.binary)
+    take(options.binary, status=1)
+    kept = take(options.binary, status=1)
     assert older < kept and len(kept) == 2
 
     with node.killed():

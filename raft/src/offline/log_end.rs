@@ -58,6 +58,12 @@ impl LogEnd {
         }
     }
 
+    /// Returns the id of the log in the data directory `dir`, if it was saved. Blocks on disk I/O.
+    pub fn log_id_of(files: &dyn Files, dir: &Path) -> Option<u64> {
+        let (stamp, _) = history::file::read(files, dir).terms.origin?;
+        Some(stamp.id)
+    }
+
     /// Returns the end of a backup that records only its group. Its last entry is unknown.
     pub fn unrecorded(group: String, log_id: Option<u64>) -> LogEnd {
         LogEnd {
@@ -85,6 +91,11 @@ impl LogEnd {
             return true;
         }
         self.term_of(earlier.last_entry) == earlier.terms.last()
+    }
+
+    /// Returns whether `other` has more entries of the same generation.
+    pub fn is_shorter_than(&self, other: &LogEnd) -> bool {
+        self.group == other.group && self.has_origin_of(other) && self.last_entry < other.last_entry
     }
 
     /// Returns whether this group has lost its data, and has formed again since the `backups`.

@@ -52,7 +52,7 @@ pub(crate) struct BackupArgs {
     /// Report which of these backups the new backup continues; only those may be rotated
     #[arg(long, value_name = "DIR", num_args = 0.., conflicts_with_all = ["keep", "continues"])]
     earlier_backups: Vec<PathBuf>,
-    /// The node's address; the command fails unless that node accepts writes
+    /// The node's permanent address; the command fails unless that node accepts writes
     #[arg(long, value_name = "HOST:PORT")]
     broker: Option<String>,
     /// Make hard links instead of copies, on the node's own file system
@@ -95,6 +95,13 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
     let series = args.keep.map(|_| Series::open(to)).transpose()?;
     let begun_ms = Env::real().clock.wall_ms();
     let mut to = series.as_ref().map_or(to.into(), Series::incomplete);
+    check_space(args, from, &to).map_err(|error| match series {
+        Some(_) => CliError::new(format!(
+            "{error}. No rotation deletes the backups from before a recovery \
+             (docs/guides/changes.md#backups-of-another-history)"
+        )),
+        None => error,
+    })?;
     let summary = transfer(args, from, &to)?;
     let mut record = Record::new(end_of(from, &summary, is_running), host(args));
     let earlier = match &series {
@@ -115,6 +122,12 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
             "warning: {} belongs to another history, and no rotation of this group deletes it",
             other.display()
         );
+    }
+    // The new backup stays, or a clone could stop the backups of its original.
+    match earlier.check_length() {
+        Err(error) if args.keep.is_some() => return Err(error),
+        Err(error) => eprintln!("warning: {error}"),
+        Ok(()) => {}
     }
     let age = freshness::age(summary.newest_message_ms, Env::real().clock.wall_ms());
     if is_running == Some(false) {
@@ -194,7 +207,6 @@ fn check_node(address: &str) -> Result<(), CliError> {
 }
 
 fn transfer(args: &BackupArgs, from: &Path, to: &Path) -> Result<Summary, CliError> {
-    check_space(args, from, to)?;
     // A target inside the source is found by its path.
     let [from, to] = &[from, to].map(resolved);
     let env = Env::real();

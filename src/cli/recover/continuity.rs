@@ -40,6 +40,25 @@ pub(super) struct Earlier {
     /// The backups of another history, those whose record is unreadable, and the newest backup
     /// of each other host.
     pub other_histories: Vec<PathBuf>,
+    /// Those of `other_histories` that this host took of a longer log. The group has lost messages
+    /// since, unless a clone has its address.
+    pub longer: Vec<PathBuf>,
+}
+
+impl Earlier {
+    /// Fails if the log has become shorter. A group that was rolled back looks healthy, so nothing
+    /// else would report that loss.
+    pub fn check_length(&self) -> Result<(), CliError> {
+        match self.longer.last() {
+            Some(dir) => Err(CliError::new(format!(
+                "the new backup has fewer entries than {}, so the group has lost messages, or a \
+                 clone uses this storage. Restore or salvage that backup before you remove it \
+                 (docs/guides/changes.md#backups-of-another-history)",
+                dir.display()
+            ))),
+            None => Ok(()),
+        }
+    }
 }
 
 impl Record {
@@ -129,6 +148,10 @@ impl Record {
         // A clone continues all backups of an idle original, so each host keeps its newest one.
         let mut hosts = BTreeSet::from([self.host.clone(), None]);
         for (dir, record) in known.into_iter().rev() {
+            let is_own = record.host.is_none() || record.host == self.host;
+            if is_own && self.end.is_shorter_than(&record.end) {
+                earlier.longer.insert(0, dir.clone());
+            }
             let is_last_of_host = hosts.insert(record.host.clone());
             match self.continues(&record) && !is_last_of_host {
                 true => earlier.continued.insert(0, dir),
@@ -200,9 +223,9 @@ pub(super) mod tests {
         Record::new(LogEnd::unrecorded(group.into(), Some(log_id)), None)
     }
 
-    /// Returns the ids of the continued and of the other backups. A backup is `HOST LAST_ENTRY`, or
-    /// the text of its file. The new backup is `a 9`.
-    fn compare(backups: &[&str]) -> Option<[String; 2]> {
+    /// Returns the ids of the continued, the other and the longer backups. A backup is
+    /// `HOST LAST_ENTRY`, or the text of its file. The new backup is `a 9`.
+    fn compare(backups: &[&str]) -> Option<[String; 3]> {
         let parse = |text: &str| {
             let (host, last_entry) = text.split_once(' ')?;
             let mut record = record("g", 1);
@@ -223,15 +246,17 @@ pub(super) mod tests {
         }
         let earlier = parse("a 9")?.compare(&dirs).ok()?;
         let id = |dir: &PathBuf| dir.file_name().unwrap().to_string_lossy().into_owned();
-        Some([earlier.continued, earlier.other_histories].map(|dirs| dirs.iter().map(id).collect()))
+        let lists = [earlier.continued, earlier.other_histories, earlier.longer];
+        Some(lists.map(|dirs| dirs.iter().map(id).collect()))
     }
 
     #[test]
     fn a_rotation_spares_unknown_backups_and_the_newest_of_each_other_host() {
         for (backups, expected) in [
-            (&["a 5", "a 3", "a 10"][..], Some(["10", "2"])),
-            (&["b 1", "b 2", "a 3"], Some(["02", "1"])),
-            (&["", "damaged", "a 3"], Some(["2", "01"])),
+            (&["a 5", "a 3", "a 10"][..], Some(["10", "2", "2"])),
+            (&["b 10", "a 9"], Some(["1", "0", ""])),
+            (&["b 1", "b 2", "a 3"], Some(["02", "1", ""])),
+            (&["", "damaged", "a 3"], Some(["2", "01", ""])),
             (&["", "damaged"], None),
         ] {
             let expected = expected.map(|ids| ids.map(String::from));
