@@ -44,5 +44,8 @@ pub use group::{
 };
 pub use history::{Branch, Fork};
 pub use log::LogReader;
-pub use peer::{CALL_BYTES_MAX, CALLS_PER_LINK, NoAnswer, OldMember, RollCallAnswer, roll_call};
+pub use peer::{
+    CALL_BYTES_MAX, CALLS_PER_LINK, NoAnswer, OldMember, RollCallAnswer, roll_call,
+    roll_call_with_log_id,
+};
 pub use types::*;

@@ -27,7 +27,7 @@ pub(crate) use self::client::links::Links;
 pub(crate) use self::client::network::Network;
 pub use self::fencing_call::OldMember;
 pub(crate) use self::fencing_call::fencing_call;
-pub use self::roll_call::{NoAnswer, RollCallAnswer, roll_call};
+pub use self::roll_call::{NoAnswer, RollCallAnswer, roll_call, roll_call_with_log_id};
 pub(crate) use self::server::inbound::{Inbound, InboundError, Response, Responses};
 pub(crate) use self::server::listener::serve;
 pub(crate) use self::wire::codec::SnapshotPart;

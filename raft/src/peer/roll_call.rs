@@ -68,6 +68,21 @@ pub async fn roll_call(
     Ok(open(net, own, address, within).await?.answer)
 }
 
+/// Like [`roll_call`], but also returns the id of the answering node's log, if it is known.
+///
+/// # Errors
+///
+/// Fails as [`roll_call`] does.
+pub async fn roll_call_with_log_id(
+    net: &dyn Net,
+    own: &str,
+    address: &str,
+    within: Duration,
+) -> Result<(RollCallAnswer, Option<u64>), NoAnswer> {
+    let opened = open(net, own, address, within).await?;
+    Ok((opened.answer, opened.history.log.map(|stamp| stamp.id)))
+}
+
 /// Sets `may_run` when the process at `address` responds, and clears it when that process closes
 /// the idle connection. The value stays set if the connection fails in any other way. Never
 /// returns.

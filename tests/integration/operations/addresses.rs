@@ -253,6 +253,24 @@ async fn a_cloned_group_with_new_addresses_does_not_start_at_the_name_server() {
     }
 }
 
+#[apply(simulated)]
+async fn a_moved_group_starts_although_a_new_group_has_its_name_and_its_old_addresses() {
+    let mut group = Group::start(Mode::DLedger, &[1, 2, 3]).await;
+    // A node saves the id of its log within a second.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    group.stop();
+    for at in 0..VOTERS {
+        let file = format!("{BROKER}{}", group.lines(at));
+        group.brokers.launch(&file);
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    create_topic(&group.brokers.connect(VOTERS).await, TOPIC).await;
+    group.hosts = vec![11, 12, 13];
+    (0..VOTERS).for_each(|at| group.restart(at));
+    group.send_through(0).await;
+    until_served(&group.brokers.connect(0).await, TOPIC, &group.sent).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore]
 async fn a_restore_is_refused_while_the_moved_group_is_running() {

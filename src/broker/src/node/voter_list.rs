@@ -13,7 +13,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorumlog_config::{Config, check_address};
 use quorumlog_raft::log::{AddressList, Identity};
-use quorumlog_raft::{Group, NodeName, roll_call};
+use quorumlog_raft::offline::LogEnd;
+use quorumlog_raft::{Group, NodeName, roll_call_with_log_id};
 use quorumlog_runtime::env::{Env, Files};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
@@ -52,7 +53,7 @@ fn configured(config: &Config) -> BTreeSet<String> {
 ///
 /// # Errors
 ///
-/// Fails if a process with this node's identity and with data answers a roll call.
+/// Fails if a process with this node's identity and with its log answers a roll call.
 pub(super) async fn check_not_cloned(
     config: &Config,
     env: &Env,
@@ -64,9 +65,17 @@ pub(super) async fn check_not_cloned(
     let recorded = AddressList::Voters.read(&*env.files, &config.dir);
     let earlier = &recorded.unwrap_or_default() - &configured(config);
     let own = config.group.peers.get(&config.group.node);
+    let own_log = LogEnd::log_id_of(&*env.files, &config.dir);
     let ask = async |address: &String| {
-        let call = roll_call(&*env.net, own?, address, ANSWER_WITHIN);
-        let answer = timeout(ANSWER_WITHIN, call).await.ok()?.ok()?;
+        let call = roll_call_with_log_id(&*env.net, own?, address, ANSWER_WITHIN);
+        let (answer, log) = timeout(ANSWER_WITHIN, call).await.ok()?.ok()?;
+        // After a move, another group of the same name may have taken over the addresses.
+        if own_log
+            .zip(log)
+            .is_some_and(|(ours, theirs)| ours != theirs)
+        {
+            return None;
+        }
         // Other ids prove nothing: an earlier address may be another name of a current peer.
         let is_original = answer.node == owner.node && answer.group == owner.group;
         (is_original && !answer.is_blank).then(|| address.clone())
