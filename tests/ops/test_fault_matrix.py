@@ -157,6 +157,29 @@ def flood(trial):
     describe("flood", trial.other_results)
 
 
+def intermittent(fault, seconds, pause):
+    """Returns a fault that repeats `fault` for `seconds`, with `pause` seconds in between."""
+
+    def repeated(trial):
+        def once():
+            with fault(trial):
+                time.sleep(seconds)
+
+        return repeating(once, pause)
+
+    return repeated
+
+
+@contextlib.contextmanager
+def large_messages(trial):
+    """Sends 1 MiB in each second, which a supported link carries in a fraction of that time."""
+    producers = Load(1, 1024 * KIB).producers([trial.leader])
+    with sending(*producers):
+        yield
+    trial.other_results += results_of(producers)
+    describe("large messages", trial.other_results)
+
+
 BAD_CABLE = outgoing(full_packet_loss=0.15)
 LOSSY = outgoing(loss=0.01)
 ONE_MB_TO_REPLICA = incoming(mbit=8)
@@ -184,6 +207,7 @@ class Cell:
 
 
 OVERLOAD = dict(rtt_ms=20, share_min=0, capacity=LOSSY_CAPACITY)
+HARMLESS = dict(is_harmless=True)
 CELLS = [
     Cell("g1-bad-cable-leader", THREE_VOTERS, LEADER, BAD_CABLE, LIGHT),
     Cell("g1-bad-cable-transfer", THREE_VOTERS, LEADER, BAD_CABLE, LIGHT, transfers=True),
@@ -216,6 +240,43 @@ CELLS = [
         is_harmless=True,
     ),
     Cell("flood-all-ack", ALL_ACK, ALL, flood, Load(50, 100), mbit=50, is_harmless=True),
+    # Healthy groups that resemble a slow node or an overload.
+    # The default timers do not support this distance, so only the baselines bound the share.
+    Cell("distant-everywhere", THREE_VOTERS, ALL, outgoing(extra_delay_ms=110), LIGHT, share_min=0),
+    Cell("distant-slave", ADAPTIVE_PAIR, ALL, outgoing(extra_delay_ms=110), LIGHT, **HARMLESS),
+    Cell(
+        "pausing-slave", ADAPTIVE_PAIR, REPLICA, intermittent(frozen, 0.6, 1.5), LIGHT, **HARMLESS
+    ),
+    Cell("rare-loss-all-ack", ALL_ACK, ALL, outgoing(loss=0.001), LIGHT, rtt_ms=20, **HARMLESS),
+    Cell("large-messages-all-ack", ALL_ACK, ALL, large_messages, LIGHT, 20, mbit=50, **HARMLESS),
+    Cell(
+        "many-senders-far-apart",
+        THREE_VOTERS,
+        ALL,
+        intermittent(outgoing(extra_delay_ms=50), 2, 2),
+        Load(500, 4 * KIB, 200),
+        rtt_ms=50,
+        **HARMLESS,
+    ),
+    # Faults that the allowances for those groups could hide.
+    Cell("bad-cable-at-times", THREE_VOTERS, LEADER, intermittent(BAD_CABLE, 2, 2), LIGHT),
+    Cell("bad-cable-far-apart", THREE_VOTERS, LEADER, BAD_CABLE, LIGHT, rtt_ms=100),
+    Cell(
+        "bad-cable-into-leader",
+        THREE_VOTERS,
+        LEADER,
+        incoming(full_packet_loss=0.15),
+        LIGHT,
+        share_min=0,
+    ),
+    Cell("distant-leader", THREE_VOTERS, LEADER, outgoing(extra_delay_ms=300), LIGHT),
+    Cell(
+        "narrow-slave-at-times",
+        ADAPTIVE_PAIR,
+        REPLICA,
+        intermittent(incoming(mbit=2), 2, 2),
+        TWO_MB,
+    ),
 ]
 
 # `seconds` is the time since the fault, and `report` is the group's status.
