@@ -105,6 +105,20 @@ fn no_send_is_refused_while_a_new_leader_takes_over() {
     }
 }
 
+/// The statuses that the leader needs for its decision take the detour of a hedged request.
+#[test]
+fn a_slow_leader_gives_way_at_twice_the_supported_distance() {
+    let mut group = start_with(wide_zones(110), "");
+    for follower in [FOLLOWER, OTHER_FOLLOWER] {
+        let (from, to) = (group.machine(LEADER), group.machine(follower));
+        group.network().set_bandwidth(from, to, Some(150));
+    }
+    paced(&mut group, FOLLOWER, 1500, 10, |_| send(4 << 10));
+    group.run_for(12_000);
+    let sends = paced(&mut group, FOLLOWER, 100, 20, |_| send(4 << 10));
+    group.join(&sends).assert_acknowledged_within(1000);
+}
+
 /// The leader's link carries 8 Mbit/s. The first sends of the flood expire in the log.
 #[test]
 fn a_flood_on_a_very_narrow_link_settles_into_definite_results() {

@@ -246,7 +246,9 @@ impl Transfers {
         let last = metrics.borrow_watched().last_log_index;
         let ask = |node: NodeId| async move {
             let link = links.get(node).filter(|link| is_asked(link))?;
-            let status = link.hedged_status(config.timers.election_max).await?;
+            // The spare connection is tried only after a round trip, which must not use up its time.
+            let bound = config.timers.election_max + link.round_trip()?;
+            let status = link.hedged_status(bound).await?;
             let matched = link.matched(view.term).unwrap_or_default().index;
             (!status.needs_resync).then(|| Voter {
                 node,
