@@ -441,10 +441,7 @@ class Trial:
             for sample in self.late_samples()
             if sample.report["health"]["state"] == "healthy"
             and sample.seconds < FAULT_SECONDS
-            # A fault can come and go, so earlier failures alone do not refute the verdict.
-            and all(
-                self.share(sample.seconds - ago - 1, sample.seconds - ago) < 0.9 for ago in range(3)
-            )
+            and self.share(sample.seconds - 3, sample.seconds) < 0.9
         ]
 
     def row(self):
