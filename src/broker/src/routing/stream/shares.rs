@@ -176,6 +176,8 @@ pub(super) struct Path {
     expired: Option<Instant>,
     /// The last time at which a write expired, or was refused for lack of room.
     shed: Option<Instant>,
+    /// The last such time at which the rate was below that of a supported link.
+    shed_narrow: Option<Instant>,
     /// The time at which a send got its number, unless a send has ended since.
     pub last_send: Option<Instant>,
 }
@@ -236,7 +238,7 @@ impl Path {
         {
             return;
         }
-        (self.expired, self.shed) = (Some(now), Some(now));
+        (self.expired, self.shed, self.shed_narrow) = (Some(now), Some(now), Some(now));
         self.sample = Some(Sample {
             latency: now - sent,
             bytes: 0,
@@ -248,27 +250,25 @@ impl Path {
     pub fn record_refusal(&mut self, now: Instant) {
         self.expired = self.expired.filter(|_| self.is_overloaded(now));
         self.shed = Some(now);
-    }
-
-    fn has_shed(&self, within: Duration, now: Instant) -> bool {
-        self.shed.is_some_and(|shed| now < shed + within)
+        let rate = |sample: Sample| sample.bytes_within(Duration::from_secs(1)) as u64;
+        let sample = self.valid_sample(now);
+        if sample.is_some_and(|sample| rate(sample) < SUPPORTED_RATE) {
+            self.shed_narrow = Some(now);
+        }
     }
 
     fn is_overloaded(&self, now: Instant) -> bool {
-        self.expired.is_some() && self.has_shed(OVERLOAD_TIME, now)
+        self.expired.is_some() && self.shed.is_some_and(|at| now < at + OVERLOAD_TIME)
     }
 
     fn valid_sample(&self, now: Instant) -> Option<Sample> {
         self.sample.filter(|sample| now < sample.until)
     }
 
-    /// Returns whether writes have just failed, at a rate below that of a supported link.
+    /// Returns whether writes have recently failed, at a rate below that of a supported link. A lossy
+    /// link fails in bursts, so neither a fast write nor a few good seconds show that it is repaired.
     pub fn sheds(&self, now: Instant) -> bool {
-        let rate = |sample: Sample| sample.bytes_within(Duration::from_secs(1)) as u64;
-        let is_narrow = self
-            .valid_sample(now)
-            .is_some_and(|sample| rate(sample) < SUPPORTED_RATE);
-        is_narrow && self.has_shed(REPLY_WITHIN, now)
+        self.shed_narrow.is_some_and(|at| now < at + OVERLOAD_TIME)
     }
 
     /// Returns the time before its deadline at which a write without room is refused.
@@ -467,6 +467,26 @@ impl<W> WriteLanes<W> {
         if lane.holds.slots == 0 && lane.waiting.is_empty() {
             assert_eq!(lane.holds, Usage::default(), "only a slot holds resources");
             self.by_client.remove(&client);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_narrow_path_sheds_between_its_bursts_of_failures() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        for (ms_per_mib, is_narrow) in [(2000, true), (10, false)] {
+            let mut path = Path::default();
+            path.measure(1 << 20, start, at(ms_per_mib));
+            assert!(!path.sheds(at(2000)));
+            path.record_refusal(at(2000));
+            path.measure(1 << 20, at(2090), at(2100));
+            let found = [2100, 8000, 17_000].map(|ms| path.sheds(at(ms)));
+            assert_eq!(found, [is_narrow, is_narrow, false], "{ms_per_mib} ms");
         }
     }
 }
