@@ -218,16 +218,20 @@ async fn send_latency(to: &Connection) -> Duration {
     times[times.len() * 99 / 100]
 }
 
+/// The rounds occupy a core, so every send on the machine waits for the scheduler. The control is
+/// therefore a second node, which shares the cores with the rounds but no lock and no worker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore]
 async fn rounds_with_ten_thousand_protected_groups_do_not_delay_sends() {
-    let setup = Setup::single()
-        .with("mappedFileSizeCommitLog", "1048576")
-        .with("fileReservedBytes", "1048576")
-        .with("cleanResourceInterval", "10");
-    let cluster = setup.start(TOPIC, 8).await;
+    let start = || {
+        Setup::single()
+            .with("mappedFileSizeCommitLog", "1048576")
+            .with("fileReservedBytes", "1048576")
+            .with("cleanResourceInterval", "10")
+            .start(TOPIC, 8)
+    };
+    let (cluster, control) = (start().await, start().await);
     let to = cluster.connect(0).await;
-    let before = send_latency(&to).await;
     for hundred in 0..100 {
         let updates = (0..100).map(|number| {
             let settings = json!({"groupName": format!("g{hundred}-{number}"),
@@ -249,7 +253,8 @@ async fn rounds_with_ten_thousand_protected_groups_do_not_delay_sends() {
             .contains("keeps the unread messages of consumer group")
     };
     until("the rounds are held back", is_held).await;
-    let during = send_latency(&to).await;
-    println!("99th percentile: {before:?} without protected groups, {during:?} with them");
-    assert!(during < 2 * before + Duration::from_millis(5));
+    let to_control = control.connect(0).await;
+    let (beside, within) = tokio::join!(send_latency(&to_control), send_latency(&to));
+    println!("99th percentile: {beside:?} without protected groups, {within:?} with them");
+    assert!(within < beside + Duration::from_millis(5));
 }
