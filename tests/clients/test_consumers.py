@@ -120,7 +120,8 @@ def test_a_protected_lite_pull_consumer_with_a_rare_tag_stops_no_send(groups, ou
     group.start().wait_for("healthy")
     group.create_topic(TOPIC)
     names = group.addresses("names")
-    quorumlog(f"group create {GROUP} keep.unread={TOPIC}", "-n", names)
+    # The followers of a new group announce their version just after they begin to serve.
+    patiently(lambda: quorumlog(f"group create {GROUP} keep.unread={TOPIC}", "-n", names))
     read_at_followers(group)
     consumer = java(out, "JavaFilters", names, TOPIC, "lite")
     rare = set()

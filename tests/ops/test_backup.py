@@ -628,10 +628,11 @@ def test_a_copy_of_a_linked_backup_is_restored(groups, options, out):
     sent = send(node, 10)
     linked = out / "store/linked"
     script = runbook("Back up with hard links", store=node.store, linked=linked)
-    link, check = script.strip().splitlines()
+    link, check, copy = script.strip().splitlines()
     group = empty_group(options.binary, out, 1, mode=no_mode, **SMALL_SEGMENTS)
     restored = group.nodes[0]
-    shell(f"{link}\nmkdir -p {restored.store}\ncp -r {linked}/. {restored.store}\n{check}")
+    copy = copy.replace("backup-host:/backup/store", str(restored.store))
+    shell(f"{link}\nmkdir -p {restored.store}\n{copy}\n{check}")
     assert node.segments()[0].stat().st_nlink == 2
     node.stop()
     assert "has another hard link" in quorumlog("recover --yes -c", node.file, status=1)
