@@ -405,9 +405,9 @@ impl Stream {
         state.path.is_local && state.cursor.is_some() && !state.has_stuck_writes
     }
 
-    /// Returns whether writes have recently failed because the way into the log is narrow.
-    pub fn sheds(&self) -> bool {
-        self.state.lock().path.sheds(Instant::now())
+    /// Returns whether writes have recently failed because the way to the leader of `term` is narrow.
+    pub fn sheds(&self, term: u64) -> bool {
+        self.state.lock().path.sheds(term, Instant::now())
     }
 
     /// Sets the delays for which the bytes in flight must allow.

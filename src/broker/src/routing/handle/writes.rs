@@ -45,9 +45,9 @@ impl Routing {
 
     /// Returns whether this follower refuses writes because its link to the leader is congested.
     pub(crate) fn forwards_slowly(&self) -> bool {
-        let leader = self.group.view().borrow().leader;
-        let connectivity = self.group.connectivity();
-        leader.is_some_and(|leader| connectivity.is_congested(leader)) && self.stream.sheds()
+        let view = self.group.view().borrow().clone();
+        let is_congested = |leader| self.group.connectivity().is_congested(leader);
+        view.leader.is_some_and(is_congested) && self.stream.sheds(view.term)
     }
 
     #[cfg(test)]

@@ -176,8 +176,8 @@ pub(super) struct Path {
     expired: Option<Instant>,
     /// The last time at which a write expired, or was refused for lack of room.
     shed: Option<Instant>,
-    /// The last such time at which the rate was below that of a supported link.
-    shed_narrow: Option<Instant>,
+    /// The term and the last such time at which the rate was below that of a supported link.
+    shed_narrow: Option<(u64, Instant)>,
     /// The time at which a send got its number, unless a send has ended since.
     pub last_send: Option<Instant>,
 }
@@ -238,7 +238,8 @@ impl Path {
         {
             return;
         }
-        (self.expired, self.shed, self.shed_narrow) = (Some(now), Some(now), Some(now));
+        (self.expired, self.shed) = (Some(now), Some(now));
+        self.shed_narrow = self.leader.map(|(term, _)| (term, now));
         self.sample = Some(Sample {
             latency: now - sent,
             bytes: 0,
@@ -253,7 +254,7 @@ impl Path {
         let rate = |sample: Sample| sample.bytes_within(Duration::from_secs(1)) as u64;
         let sample = self.valid_sample(now);
         if sample.is_some_and(|sample| rate(sample) < SUPPORTED_RATE) {
-            self.shed_narrow = Some(now);
+            self.shed_narrow = self.leader.map(|(term, _)| (term, now));
         }
     }
 
@@ -265,10 +266,11 @@ impl Path {
         self.sample.filter(|sample| now < sample.until)
     }
 
-    /// Returns whether writes have recently failed, at a rate below that of a supported link. A lossy
-    /// link fails in bursts, so neither a fast write nor a few good seconds show that it is repaired.
-    pub fn sheds(&self, now: Instant) -> bool {
-        self.shed_narrow.is_some_and(|at| now < at + OVERLOAD_TIME)
+    /// Returns whether writes to the leader of `term` have recently failed, at a rate below that of
+    /// a supported link. A lossy link fails in bursts, so a few good seconds show no repair.
+    pub fn sheds(&self, term: u64, now: Instant) -> bool {
+        let is_recent = |(then, at)| then == term && now < at + OVERLOAD_TIME;
+        self.shed_narrow.is_some_and(is_recent)
     }
 
     /// Returns the time before its deadline at which a write without room is refused.
@@ -481,12 +483,14 @@ mod tests {
         let at = |ms| start + Duration::from_millis(ms);
         for (ms_per_mib, is_narrow) in [(2000, true), (10, false)] {
             let mut path = Path::default();
+            path.follow(1, start);
             path.measure(1 << 20, start, at(ms_per_mib));
-            assert!(!path.sheds(at(2000)));
+            assert!(!path.sheds(1, at(2000)));
             path.record_refusal(at(2000));
             path.measure(1 << 20, at(2090), at(2100));
-            let found = [2100, 8000, 17_000].map(|ms| path.sheds(at(ms)));
+            let found = [2100, 8000, 17_000].map(|ms| path.sheds(1, at(ms)));
             assert_eq!(found, [is_narrow, is_narrow, false], "{ms_per_mib} ms");
+            assert!(!path.sheds(2, at(2100)), "the next leader has another link");
         }
     }
 }
