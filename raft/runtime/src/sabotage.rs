@@ -352,6 +352,8 @@ registry! {
     SlowLeaderStays = "slow-leader-stays";
     /// The mark of a node that has given way is ignored.
     GivesWayAgain = "gives-way-again";
+    /// A slow leader gives way regardless of the time that an election takes.
+    GivesWayEarly = "gives-way-early";
     /// A late replica is slow at any output of its leader.
     FloodIsSlow = "flood-is-slow";
     /// A replica is late although the leader's own disk is as slow.

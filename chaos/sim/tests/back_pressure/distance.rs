@@ -105,16 +105,47 @@ fn no_send_is_refused_while_a_new_leader_takes_over() {
     }
 }
 
-/// The statuses that the leader needs for its decision take the detour of a hedged request.
-#[test]
-fn a_slow_leader_gives_way_at_twice_the_supported_distance() {
-    let mut group = start_with(wide_zones(110), "");
+/// Lets the leader's links carry less than half of a load that lasts for `seconds`.
+fn overload_leaders_links(group: &mut Testbed, seconds: u64) {
+    limit_leaders_links(group, Some(150));
+    paced(group, FOLLOWER, seconds * 100, 10, |_| send(4 << 10));
+}
+
+fn limit_leaders_links(group: &mut Testbed, bytes_per_ms: Option<usize>) {
     for follower in [FOLLOWER, OTHER_FOLLOWER] {
         let (from, to) = (group.machine(LEADER), group.machine(follower));
-        group.network().set_bandwidth(from, to, Some(150));
+        group.network().set_bandwidth(from, to, bytes_per_ms);
     }
-    paced(&mut group, FOLLOWER, 1500, 10, |_| send(4 << 10));
-    group.run_for(12_000);
+}
+
+/// The statuses that the leader needs for its decision take the detour of a hedged request.
+#[test]
+fn a_slow_leader_gives_way_although_a_status_takes_longer_than_its_lease() {
+    let short_timers =
+        "raftHeartbeatInterval=20\nraftElectionTimeoutMin=50\nraftElectionTimeoutMax=100\n";
+    for (round_trip_ms, keys) in [(110, ""), (10, short_timers)] {
+        let mut group = start_with(wide_zones(round_trip_ms), keys);
+        overload_leaders_links(&mut group, 15);
+        group.run_for(12_000);
+        let sends = paced(&mut group, FOLLOWER, 100, 20, |_| send(4 << 10));
+        group.join(&sends).assert_acknowledged_within(1000);
+    }
+}
+
+/// With these timers, an election pauses the sends for up to 4.8 s.
+#[test]
+fn a_leader_with_long_timers_gives_way_only_to_a_lasting_fault() {
+    let mut group = start_with(wide_zones(2), DISTANT_TIMERS);
+    for _ in 0..2 {
+        overload_leaders_links(&mut group, 6);
+        group.run_for(6000);
+        limit_leaders_links(&mut group, None);
+        let sends = paced(&mut group, FOLLOWER, 100, 20, |_| send(4 << 10));
+        group.run_for(8000);
+        group.join(&sends).assert_acknowledged_within(1000);
+    }
+    overload_leaders_links(&mut group, 20);
+    group.run_for(17_000);
     let sends = paced(&mut group, FOLLOWER, 100, 20, |_| send(4 << 10));
     group.join(&sends).assert_acknowledged_within(1000);
 }

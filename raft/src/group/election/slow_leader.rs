@@ -3,7 +3,8 @@
 //! # Steps
 //!
 //! 1. The leader finds that each majority needs a slow link (`leadership::slowness`). It cannot
-//!    distinguish its own bad cable from bad links everywhere, so it *gives way* once.
+//!    distinguish its own bad cable from bad links everywhere, so it *gives way* once. It
+//!    first waits as long as an election can take, so that a brief fault causes no longer outage.
 //! 2. It checks that a data voter which has not given way reaches a majority without it.
 //! 3. It resigns as a witness does, and pauses. A transfer would need its whole log to cross the
 //!    bad link. A follower that finds the resignation in its status drops the entries that are
@@ -44,14 +45,22 @@ impl SlowLeader {
     /// Performs the steps 1 to 3 whenever they apply. Never returns.
     pub async fn run(self) {
         let mut speeds = self.monitor.speeds.subscribe();
+        // The seconds in which each majority has needed a slow link, since no follower was late.
+        let mut slow_seconds = 0;
+        let election = 2 * self.connectivity.config.timers.election_max;
         while speeds.changed().await.is_ok() {
             let view = self.view();
             let followers: Vec<_> = followers(&view)
                 .map(|voter| speeds.borrow().replicas.get(&voter).copied())
                 .collect();
             let is_marked = self.observer.has_given_way() && !sabotage::on(Sabotage::GivesWayAgain);
-            if needs_slow_link(&followers) && !is_marked && !sabotage::on(Sabotage::SlowLeaderStays)
-            {
+            let is_slow = needs_slow_link(&followers);
+            slow_seconds = match followers.iter().flatten().any(|speed| speed.is_late) {
+                true => slow_seconds + u64::from(is_slow),
+                false => 0,
+            };
+            let lasts = slow_seconds > election.as_secs() || sabotage::on(Sabotage::GivesWayEarly);
+            if is_slow && lasts && !is_marked && !sabotage::on(Sabotage::SlowLeaderStays) {
                 self.give_way(&view).await;
             }
         }

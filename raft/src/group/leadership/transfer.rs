@@ -30,6 +30,8 @@ const LEASES_MAX: u32 = 2;
 const DISK_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause after such a transfer has failed.
 const DISK_PAUSE: Duration = Duration::from_secs(2);
+/// The least time beyond a round trip for a voter's status. A hedged request needs more than a short lease.
+const STATUS_WAIT_MIN: Duration = Duration::from_millis(300);
 
 /// The reason for a transfer.
 #[derive(Clone, Copy, Debug)]
@@ -247,7 +249,7 @@ impl Transfers {
         let ask = |node: NodeId| async move {
             let link = links.get(node).filter(|link| is_asked(link))?;
             // The spare connection is tried only after a round trip, which must not use up its time.
-            let bound = config.timers.election_max + link.round_trip()?;
+            let bound = config.timers.election_max.max(STATUS_WAIT_MIN) + link.round_trip()?;
             let status = link.hedged_status(bound).await?;
             let matched = link.matched(view.term).unwrap_or_default().index;
             (!status.needs_resync).then(|| Voter {
