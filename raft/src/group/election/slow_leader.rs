@@ -28,7 +28,7 @@ use super::observer::Observer;
 use super::rules::GIVING_WAY_LEASES;
 use crate::group::leadership::connectivity::Connectivity;
 use crate::group::leadership::monitor::Monitor;
-use crate::group::leadership::slowness::{SUPPORTED_RATE, needs_slow_link};
+use crate::group::leadership::slowness::{SUPPORTED_RATE, count_slow_second, needs_slow_link};
 use crate::group::leadership::transfer::{TransferError, Transfers};
 use crate::storage::forced_vote::resign;
 use crate::types::{NodeId, View};
@@ -45,7 +45,6 @@ impl SlowLeader {
     /// Performs the steps 1 to 3 whenever they apply. Never returns.
     pub async fn run(self) {
         let mut speeds = self.monitor.speeds.subscribe();
-        // The seconds in which each majority has needed a slow link, since no follower was late.
         let mut slow_seconds = 0;
         let election = 2 * self.connectivity.config.timers.election_max;
         while speeds.changed().await.is_ok() {
@@ -55,10 +54,7 @@ impl SlowLeader {
                 .collect();
             let is_marked = self.observer.has_given_way() && !sabotage::on(Sabotage::GivesWayAgain);
             let is_slow = needs_slow_link(&followers);
-            slow_seconds = match followers.iter().flatten().any(|speed| speed.is_late) {
-                true => slow_seconds + u64::from(is_slow),
-                false => 0,
-            };
+            slow_seconds = count_slow_second(slow_seconds, &followers);
             let lasts = slow_seconds > election.as_secs() || sabotage::on(Sabotage::GivesWayEarly);
             if is_slow && lasts && !is_marked && !sabotage::on(Sabotage::SlowLeaderStays) {
                 self.give_way(&view).await;

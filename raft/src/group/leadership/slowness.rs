@@ -160,6 +160,15 @@ pub(crate) fn needs_slow_link(followers: &[Option<Speed>]) -> bool {
     slow > 0 && responding.count() - slow < needed
 }
 
+/// Adds the latest second to `seconds`, the count of those in which every majority has needed a slow
+/// link. The count starts again after a second in which no follower was late.
+pub(crate) fn count_slow_second(seconds: u64, followers: &[Option<Speed>]) -> u64 {
+    match followers.iter().flatten().any(|speed| speed.is_late) {
+        true => seconds + u64::from(needs_slow_link(followers)),
+        false => 0,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -207,10 +216,24 @@ mod tests {
         }
     }
 
+    /// `f` is a fast follower, `l` has a slow link, `a` a slow link that accelerates, `d` a slow
+    /// disk, and `-` does not respond.
+    fn speeds(followers: &str) -> Vec<Option<Speed>> {
+        let speed = |letter| Speed {
+            is_late: letter != 'f',
+            is_slow: letter != 'f',
+            has_slow_link: "la".contains(letter),
+            accelerates: letter == 'a',
+            ..Speed::default()
+        };
+        followers
+            .chars()
+            .map(|letter| (letter != '-').then(|| speed(letter)))
+            .collect()
+    }
+
     #[test]
     fn a_majority_needs_a_slow_link_if_too_few_other_followers_respond() {
-        // `f` is a fast follower, `l` has a slow link, `a` a slow link that accelerates, `d` a slow
-        // disk, and `-` does not respond.
         for (followers, expected) in [
             ("", false),
             ("l", true),
@@ -223,17 +246,15 @@ mod tests {
             ("llff", false),
             ("ll-f", true),
         ] {
-            let speed = |letter| Speed {
-                is_slow: letter != 'f',
-                has_slow_link: "la".contains(letter),
-                accelerates: letter == 'a',
-                ..Speed::default()
-            };
-            let speeds = followers
-                .chars()
-                .map(|letter| (letter != '-').then(|| speed(letter)));
-            let found = needs_slow_link(&speeds.collect::<Vec<_>>());
-            assert_eq!(found, expected, "{followers}");
+            assert_eq!(needs_slow_link(&speeds(followers)), expected, "{followers}");
+        }
+    }
+
+    #[test]
+    fn the_slow_seconds_add_up_until_no_follower_is_late() {
+        for (followers, expected) in [("ll", 3), ("la", 2), ("lf", 2), ("ff", 0), ("--", 0)] {
+            let seconds = count_slow_second(2, &speeds(followers));
+            assert_eq!(seconds, expected, "{followers}");
         }
     }
 }

@@ -30,7 +30,8 @@ const LEASES_MAX: u32 = 2;
 const DISK_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause after such a transfer has failed.
 const DISK_PAUSE: Duration = Duration::from_secs(2);
-/// The least time beyond a round trip for a voter's status. A hedged request needs more than a short lease.
+/// The least time beyond a round trip for a voter's status. A hedged request needs more than a
+/// short lease.
 const STATUS_WAIT_MIN: Duration = Duration::from_millis(300);
 
 /// The reason for a transfer.
