@@ -82,6 +82,7 @@ fn a_send_takes_one_round_trip_under_load() {
     }
 }
 
+/// A bisection of the log, instead of the follower's hint, would add at least 300 ms.
 #[test]
 fn a_failover_fails_no_send_if_the_other_follower_lacks_entries() {
     let mut group = start_in(wide_zones(50));
@@ -90,7 +91,7 @@ fn a_failover_fails_no_send_if_the_other_follower_lacks_entries() {
     let (from, to) = (group.machine(LEADER), group.machine(OTHER_FOLLOWER));
     group.network().reset(from, to);
     group.kill(LEADER);
-    group.join(&sends).assert_acknowledged_within(1500);
+    group.join(&sends).assert_acknowledged_within(1200);
 }
 
 /// The election ends within `writeHoldTimeout`, but the new leader's takeover ends after it.
