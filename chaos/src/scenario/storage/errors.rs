@@ -52,10 +52,10 @@ pub async fn write_or_sync(run: &mut Run) -> Result {
 }
 
 /// The real capacity of the disk, in bytes.
-const REAL_BYTES: u64 = 64 << 20;
+const REAL_BYTES: u64 = 192 << 20;
 
 /// Fails an fsync of n0, restarts n0, and then drops its page cache. The disk must have every entry
-/// that n0 reported durable. Three consecutive seeds cover all variants.
+/// that n0 reported durable. Six consecutive seeds cover all variants.
 pub async fn fsyncgate(run: &mut Run) -> Result {
     // Buffered writes leave the lost entries in the page cache. With the default options, n0 may be
     // unable to read their blocks, so only `dioread_lock` is certain to test the truncation.
@@ -77,11 +77,12 @@ pub async fn fsyncgate(run: &mut Run) -> Result {
     let store = disk.path().join("store");
     setup.stores = vec![store.clone(), run.dir.join("n1"), run.dir.join("n2")];
     run.start(setup).await?;
-    // A failed append must lose a whole page, because the next append rewrites a partial page.
-    // Large messages also soon pass the zeroed blocks, whose writes cannot fail on this disk. The
-    // pace keeps the log within the real capacity.
-    run.begin_load_of(|load| (load.body, load.pace) = ((8192, 9216), ms(10)));
-    run.wait_acknowledged(200).await?;
+    // Only the first write of a block can fail on this disk. With small messages, that is the write
+    // of the zeros ahead of the log. Batches above 64 KiB have no zeros, so their entries are lost.
+    let bytes = if run.seed % 2 == 1 { 66 << 10 } else { 8 << 10 };
+    // The pace keeps the log within the real capacity.
+    run.begin_load_of(|load| (load.body, load.pace) = ((bytes, bytes + 1024), ms(25)));
+    run.wait_acknowledged(350).await?;
     let failing = run.fault("fsyncgate", "n0");
     let undo = Arc::clone(&disk);
     run.on_heal(move || undo.stop_failing());
