@@ -16,7 +16,7 @@ def patiently(attempt, seconds=PATIENCE):
         begun = time.monotonic()
         try:
             return attempt()
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             if time.monotonic() > deadline:
                 raise
         # An expensive attempt must leave CPU time for the nodes.

@@ -20,7 +20,7 @@ class Inbox(Ledger):
     is_ordered: bool = False
     step: int = 1
     # Lost responses use up attempts, so a message may arrive in this other inbox instead.
-    dead_letters: "Inbox" = None
+    dead_letters: Inbox = None
     # The earliest times of retries, by number.
     due: dict = field(default_factory=dict)
     seen: set = field(default_factory=set)
