@@ -1,4 +1,4 @@
-"""Rehearses a team's first year with one running application. See docs/internals/first-year.md."""
+"""Rehearses a team's first year with one running application. tests/README.md has the method."""
 
 import contextlib
 import os
@@ -11,7 +11,7 @@ import pytest
 from clients import year_rocketmq
 from clients.traffic import QUEUES, Program, after, log
 from clients.year_events import KINDS, Events
-from harness import ROOT, admin, builds, pages
+from harness import admin, builds, pages
 from harness.disk import Disk
 from harness.hosts import SETTLE_SECONDS, Site
 from harness.ledger import ACKNOWLEDGED, REFUSED, UNKNOWN, expect_none, longest_pause
@@ -20,7 +20,6 @@ from harness.processes import quorumlog, run
 from harness.rocketmq import START_SECONDS
 from harness.waiting import patiently, wait_for_text, wait_until
 
-PAGE = ROOT / "docs/internals/first-year.md"
 NEW_NAME = "broker-q"
 MOUNT_POINT = "/var/lib/quorumlog"
 WORKERS = 8
@@ -310,8 +309,8 @@ def rehearse(year, steps):
     year.check_ledgers()
 
 
-def publish(year, is_complete):
-    """Prints the timeline. With UPDATE_DOCS, a complete run that has passed updates the page."""
+def report(year):
+    """Prints the timeline, and writes it into the test's folder."""
     version = quorumlog("--version").splitlines()[0]
     verdict = "failed" if year.problems else "passed"
     text = (
@@ -320,9 +319,6 @@ def publish(year, is_complete):
     )
     print(text)
     (year.out / "timeline.md").write_text(text)
-    if "UPDATE_DOCS" in os.environ and is_complete and not year.problems:
-        introduction, heading, _ = PAGE.read_text().partition("\n### The last run\n\n")
-        PAGE.write_text(introduction + heading + text)
 
 
 @pytest.mark.clients(also=["spring"])
@@ -345,5 +341,5 @@ def test_first_year(network, image, rocketmq, options, out):
         except BaseException:
             year.print_diagnosis()
             raise
-        publish(year, is_complete=steps == set(STEPS))
+        report(year)
     assert not year.problems
