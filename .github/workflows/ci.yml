@@ -14,19 +14,23 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     # The script installs Debian packages, and its scenarios need root, network namespaces and loop
-    # devices.
+    # devices. The harness has files in C23, which the GCC of Debian 12 rejects.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-trixie
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
-          # A row reads the files of the previous release.
+          # Some tests read the files of earlier commits.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # .ci/tools installs the other languages' toolchains with it.
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
       - run: .ci/run
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: times
           path: target/ci/times.tsv
@@ -44,17 +48,17 @@ jobs:
     timeout-minutes: 60
     # Podman needs mounts to build the image.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: apt-get update
       - run: apt-get install -y --no-install-recommends debhelper lintian podman python3 runc
       # The checkout belongs to another user, and the packages take their time from the commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: conf/packaging/package
       - run: lintian --allow-root --fail-on error target/packages/*.deb
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ runner.arch }}
           path: target/packages

@@ -24,7 +24,7 @@ jobs:
       seed: ${{ steps.plan.outputs.seed }}
       jobs: ${{ steps.plan.outputs.jobs }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - id: plan
         shell: bash
         env:
@@ -44,7 +44,7 @@ jobs:
     # The build may take 40 minutes, and a release row three hours. GitHub ends a job after six.
     timeout-minutes: 300
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-trixie
       # The first line is as in ci.yml. The second line lets the first step free disk space.
       options: >-
         --privileged --init --volume /dev:/dev
@@ -56,12 +56,13 @@ jobs:
       # The script needs 15 GiB after the build, which is more than a runner guarantees.
       - name: Delete the runner's unused SDKs
         run: find /unused -mindepth 2 -delete && df -h .
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
-          # Some rows build earlier releases.
+          # Some rows build the previous release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      # .ci/tools installs the other languages' toolchains with it.
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Run the rows
@@ -71,7 +72,7 @@ jobs:
           read -ra arguments <<<"$ARGUMENTS"
           .ci/run "${arguments[@]}"
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs ${{ matrix.arguments }} ${{ github.run_attempt }}
           path: |
