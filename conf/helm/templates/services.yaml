@@ -34,10 +34,6 @@ metadata:
   name: {{ . }}-node
   labels: {{- include "quorumlog.labels" $ | nindent 4 }}
     app.kubernetes.io/component: node-address
-  annotations:
-    # During a return to the chart of 1.2.0, the pods that have not restarted still dial this address.
-    helm.sh/resource-policy: keep
-    argocd.argoproj.io/sync-options: Prune=false
 spec:
   publishNotReadyAddresses: true
   selector: {{- include "quorumlog.selector" $ | nindent 4 }}

@@ -1,4 +1,4 @@
-"""An upgrade from 1.2.0, copies of the release in other namespaces, and a return, under load."""
+"""An upgrade from the previous release, a copy in another namespace, and a return, under load."""
 
 import contextlib
 import itertools
@@ -9,6 +9,7 @@ import time
 import pytest
 
 from harness import ROOT, admin
+from harness.images import RELEASES
 from harness.kubernetes import IMAGE, OLDER_IMAGE, kubectl, pods
 from harness.ledger import UNKNOWN, Ledger, Send, longest_pause
 from harness.processes import quorumlog, run, shell
@@ -16,8 +17,7 @@ from harness.waiting import matches, patiently, repeating, wait_for, wait_for_te
 from ops.helm.chart import CHART, SMALL, commands, in_pod, wait_until_healthy
 from ops.helm.copying import copy_namespace
 
-# The last release whose chart lets a copy run.
-OLD_CHART = "e73c01fe"
+OLD_CHART = "old/conf/helm"
 TOPIC = "orders"
 NODES = [f"mq-broker-a-{number}" for number in range(3)]
 
@@ -35,7 +35,7 @@ class Release:
         self.ips = {}
         (self.out / "conf").symlink_to(CHART.parent)
         (self.out / "old").mkdir()
-        shell(f"git archive {OLD_CHART} conf/helm | tar -xC {self.out}/old", cwd=ROOT)
+        shell(f"git archive {RELEASES['previous']} conf/helm | tar -xC {self.out}/old", cwd=ROOT)
         (self.out / "my-values.yaml").write_text(
             f"{SMALL.read_text()}backup: {{claimName: backups}}\n"
             f"security: {{enabled: {admin.text_of(is_secure)}}}\n"
@@ -51,7 +51,7 @@ class Release:
             )
         else:
             self.follow(commands("Install")[0])
-        self.deploy_old()
+        self.deploy(OLD_CHART, OLDER_IMAGE)
         in_pod(f"topic create {TOPIC} --queues 4 --broker 127.0.0.1:10911")
 
     def follow(self, script):
@@ -67,9 +67,6 @@ class Release:
             kubectl rollout status --timeout=5m statefulset/mq-broker-a""")
         wait_until_healthy()
         assert {pod.container["image"] for pod in pods().values()} == {image}
-
-    def deploy_old(self):
-        self.deploy("old/conf/helm", OLDER_IMAGE)
 
     def find_pods(self):
         self.ips = {pod.name: pod.ip for pod in pods().values() if pod.ip}
@@ -128,10 +125,6 @@ class Release:
         self.follow(stop.replace("trial", namespace))
         assert not pods(namespace=namespace)
 
-    def wait_until_old_copy_runs(self):
-        for name in NODES:
-            wait_for_text(lambda: kubectl(f"-n old logs {name}"), "peer")
-
     def restart(self, *names):
         self.keep_logs("shop")
         kubectl("delete pod", *names)
@@ -139,22 +132,29 @@ class Release:
         self.wait_for_sends()
 
 
-def the_release_upgrades_after_its_copy_has_stopped(release):
-    with release.checked("upgrade"):
-        release.stop_copy("old")
-        release.deploy("conf/helm", IMAGE)
+def service_addresses():
+    items = kubectl("get service -o json").json()["items"]
+    return {item["metadata"]["name"]: item["spec"]["clusterIP"] for item in items}
 
 
-def no_pod_of_a_new_copy_starts(release):
+def the_release_changes_its_version(release, subject, chart, image):
+    # The pods that have not restarted yet still dial these addresses.
+    addresses = service_addresses()
+    with release.checked(subject):
+        release.deploy(chart, image)
+    assert service_addresses() == addresses
+    # Helm would keep a Service with this annotation after an uninstallation.
+    assert image == OLDER_IMAGE or "resource-policy" not in kubectl("get service -o json")
+
+
+def no_pod_of_a_copy_starts(release):
     copy_namespace(release.cluster, "trial")
     kubectl("-n trial create job now --from=cronjob/mq-broker-a-backup")
     for name in [*NODES, "deployment/mq-broker-a-guard", "job/now"]:
         wait_for_text(lambda: kubectl(f"-n trial logs {name}"), "is a copy from a release")
 
 
-def restarts_beside_the_copies_lose_nothing(release):
-    kubectl("-n old scale statefulset/mq-broker-a --replicas=3")
-    release.wait_until_old_copy_runs()
+def restarts_beside_the_copy_lose_nothing(release):
     with release.checked("restarts of one pod at a time"):
         for name in NODES:
             release.restart(name)
@@ -162,7 +162,7 @@ def restarts_beside_the_copies_lose_nothing(release):
         release.restart(*NODES)
     wait_until_healthy()
     release.keep_logs("shop")
-    assert not any(pod.is_ready for pod in pods(namespace="old").values())
+    assert not any(pod.is_ready for pod in pods(namespace="trial").values())
 
 
 def check_numbers(subject, sends, text):
@@ -198,21 +198,17 @@ def the_copy_replaces_the_lost_original(release, copied):
 
 @pytest.mark.parametrize("security", ["plain", "tls"])
 def test_copies_never_split_the_group(cluster, ledger, options, security):
-    assert options.older, "pass the program of 1.2.0 as --older"
+    assert options.older, "pass the program of the previous release as --older"
     release = Release(cluster, ledger, security == "tls")
     with release.load():
         release.wait_for_sends()
-        copy_namespace(cluster, "old")
-        release.wait_until_old_copy_runs()
-        the_release_upgrades_after_its_copy_has_stopped(release)
+        the_release_changes_its_version(release, "upgrade", "conf/helm", IMAGE)
         copied = release.acknowledged()
         # The copied node can be a follower that lags.
         release.wait_for_sends()
-        no_pod_of_a_new_copy_starts(release)
-        restarts_beside_the_copies_lose_nothing(release)
-        release.stop_copy("old")
+        no_pod_of_a_copy_starts(release)
+        restarts_beside_the_copy_lose_nothing(release)
         release.stop_copy("trial")
         a_rehearsal_reads_the_copy(release, copied)
-        with release.checked("return"):
-            release.deploy_old()
+        the_release_changes_its_version(release, "return", OLD_CHART, OLDER_IMAGE)
     the_copy_replaces_the_lost_original(release, copied)

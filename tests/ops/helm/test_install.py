@@ -248,6 +248,7 @@ class Release:
     def the_messages_survive_a_removal_and_a_new_installation(self):
         run("helm", "uninstall", "mq")
         wait_for(lambda: len(api(f"{CORE}/pods")["items"]), 0)
+        assert not kubectl("get service -o name -l app.kubernetes.io/instance=mq")
         deploy()
         self.wait_until_healthy()
         for body in re.findall(r"order-\d+", self.admin("read orders")):

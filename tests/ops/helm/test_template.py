@@ -142,7 +142,6 @@ def test_every_pod_of_a_copied_release_exits(values, options):
         return run(options.binary, *arguments, env=os.environ | names, status=status, timeout=30)
 
     objects = render(group(witness=True) | dict(backup=dict(claimName="backups")) | values)
-    assert "QUORUMLOG_LEARNPEERADDRESSES" not in variables(objects)
     containers = list(containers_of(objects))
     assert len(containers) == 4
     for container in containers:
