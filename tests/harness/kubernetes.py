@@ -108,6 +108,19 @@ def secret(name):
     return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
 
+def libraries(program):
+    """Maps the shared libraries of a program, and its loader, to their paths in an image.
+
+    An image has no cache of the loader, which therefore searches only its default folders.
+    """
+    found = re.findall(r"(?m)^\s*(\S+)(?: => (/\S+))? \(0x", run("ldd", program, status=None))
+    return {
+        source or name: name if name.startswith("/") else f"/usr/lib/{name}"
+        for name, source in found
+        if source or name.startswith("/")
+    }
+
+
 def write_images(folder, binaries):
     """Writes the pause image and the last stage of the Containerfile, as `docker save` would.
 
@@ -126,8 +139,8 @@ def write_images(folder, binaries):
         layer, description = folder / f"{number}.tar", folder / f"{number}.json"
         with tarfile.open(layer, "w", dereference=True) as archive:
             archive.add(program, config["Entrypoint"][0].lstrip("/"))
-            for library in re.findall(r"(/\S+) \(0x", run("ldd", program, status=None)):
-                archive.add(library, library.lstrip("/"))
+            for source, target in libraries(program).items():
+                archive.add(source, target.lstrip("/"))
         digest = hashlib.sha256(layer.read_bytes()).hexdigest()
         rootfs = dict(type="layers", diff_ids=[f"sha256:{digest}"])
         write_json(description, architecture="amd64", os="linux", config=config, rootfs=rootfs)
