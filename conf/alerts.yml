@@ -267,8 +267,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "keep.unread does not protect every consumer group of {{ $labels.node_id }}"
-          description: "`quorumlog status` names the older node, or the group that permits broadcasting."
-      # A broker group counts once it stores messages of the topic, unless its version lacks the metric.
+          description: "`quorumlog status` names the group that permits broadcasting. Set its consumeBroadcastEnable to false."
+      # A broker group counts once it stores messages of the topic. RocketMQ's brokers lack the metric, and do not count.
       - alert: QuorumlogTopicNotKept
         expr: (max by (cluster, node_id, topic) (quorumlog_protected_groups) or (0 * max by (cluster, node_id, topic) (rocketmq_messages_in_total) and on (cluster, node_id) quorumlog_protected_groups)) < on (cluster, topic) group_left max by (cluster, topic) (quorumlog_protected_groups{topic!="(other)"})
         for: 5m

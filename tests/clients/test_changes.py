@@ -7,43 +7,34 @@ import time
 
 import pytest
 
+from clients.test_priority import steady_sends
 from clients.test_production import REMOTING_FLOWS, roles, start_client
-from clients.traffic import after, log, wait_for_progress
+from clients.traffic import PLAIN, after, log, wait_for_progress
 from harness import TESTS, admin, images
 from harness.hosts import SETTLE_SECONDS, Host, Site
 from harness.network import GROUP_ADDRESS, GROUP_IP, NODES
 from harness.processes import Server, quorumlog, run, shell
-from harness.waiting import patiently, wait_for_text
+from harness.waiting import matches, patiently, wait_for_text
 
-NEW_KEYS = (
-    "{deadLetterReservedCount: 9, forceRebalanceOnReconnect: false, learnPeerAddresses: true}"
-)
 SECOND_GROUP = """\
 - name: broker-b
   address: 10.0.0.20
   nodes: {n0: {host: 10.0.0.21}, n1: {host: 10.0.0.22}, n2: {host: 10.0.0.23}}
 """
-# The commands by which a release deploys a group. The folder of 1.0.0 is then converted.
-DEPLOYMENTS = dict(
-    first="quorumlog init first {machines}; first/deploy; cp -a first prod; rm -r first",
-    second="quorumlog init prod {machines}; prod/deploy",
-    previous="quorumlog init prod {machines}; prod/deploy",
-)
+PRIORITY_TOPIC = "jobs"
+URGENT = 3
 
 
 class Changes(Site):
-    """A group that an earlier release has deployed, and its folder."""
+    """A group that the previous release has deployed, and its folder."""
 
-    def __init__(self, network, options, release):
-        assert options.older, f"name the {release} release with --older"
-        older = images.package(options.older, network.out, images.RELEASES[release])
+    def __init__(self, network, options):
+        assert options.older, "name the program of the previous release with --older"
+        older = images.package(options.older, network.out, images.RELEASES["previous"])
         super().__init__(network, older)
         self.packages = [older, images.package(options.binary, self.out)]
-        machines = f"{' '.join(NODES)} --group-address {GROUP_IP}"
-        commands = DEPLOYMENTS[release].format(machines=machines)
-        self.execute(f"PATH={older.with_suffix('')}/bin:$PATH; {commands}")
-        if release == "first":
-            self.execute("quorumlog apply prod --convert")
+        init = f"quorumlog init prod {' '.join(NODES)} --group-address {GROUP_IP}"
+        self.execute(f"PATH={older.with_suffix('')}/bin:$PATH; {init}; prod/deploy")
         self.description = self.out / "prod/cluster.yaml"
         self.edit("groups:", "keys: {}\npackage: quorumlog.deb\ngroups:")
         self.log_in()
@@ -54,6 +45,11 @@ class Changes(Site):
 
     def wait_for_clients(self):
         wait_for_progress([(self.client, role) for role in roles(self.client)])
+
+    def verify(self):
+        for flow in REMOTING_FLOWS:
+            self.client.verify(flow)
+        assert not self.problems
 
     def edit(self, old, new):
         text = self.description.read_text()
@@ -92,11 +88,11 @@ class Changes(Site):
         assert {host: host.starts("quorumlog") for host in starts} == starts
         assert "nothing to change" in self.deploy()
 
-    def install(self, package, options=""):
+    def install(self, package):
         self.package = package
         shutil.copy(package, self.out / "prod/quorumlog.deb")
         with self.changing(package.name, restarts=1, moves_max=2):
-            self.deploy(options)
+            self.deploy()
         members = admin.report(GROUP_ADDRESS)["members"]
         assert {f"quorumlog-{member['report']['version']}" for member in members} == {package.stem}
 
@@ -105,34 +101,6 @@ class Changes(Site):
 
     def downgrade(self):
         self.install(self.packages[0])
-
-    def new_settings(self):
-        """Uses every setting that version 1.1.0 lacks."""
-        self.hosts[0].run("mkdir -p -m 755 /backup/restic /backup/copies")
-        self.execute("mkdir prod/restic; echo password >prod/restic/password")
-        self.edit("keys: {}", f"keys: {NEW_KEYS}")
-        self.edit("  nodes:", "  backup: {node: n0, repository: /backup/restic}\n  nodes:")
-        with self.changing("the new settings", restarts=1, moves_max=2):
-            self.deploy()
-        quorumlog("config set forceRebalanceOnReconnect=true --yes")
-        admin.create_group(GROUP_ADDRESS, "kept")
-        quorumlog("group update kept keep.unread=probe --yes")
-        self.hosts[0].run("sleep 1; systemctl start quorumlog-backup")
-
-    def return_with_new_settings(self):
-        """Follows the errors. The keys stay in the files, and in the replicated settings."""
-        shutil.copy(self.packages[0], self.out / "prod/quorumlog.deb")
-        assert "keep.unread=-" in self.deploy(status=1)
-        quorumlog("group update kept keep.unread=- --yes")
-        wait_for_text(lambda: self.deploy(status=1), "Replace `repository` by `directory`")
-        self.edit("repository: /backup/restic", "directory: /backup/copies")
-        assert "--allow-deletion" in self.deploy(status=1)
-        self.install(self.packages[0], "--allow-deletion")
-        self.hosts[0].run("sleep 1; systemctl start quorumlog-backup")
-        assert self.hosts[0].run("ls -d /backup/copies/broker-a/backup-*")
-        quorumlog("config set fileReservedTime=99 --yes")
-        quorumlog("group update kept retryMaxTimes=3 --yes")
-        assert quorumlog("status").startswith("healthy")
 
     def setting(self):
         """Also lets a second admin try at the same time, and kills the first run at a restart."""
@@ -241,20 +209,34 @@ class Changes(Site):
         assert self.metrics(added[0])
 
 
-STEPS = dict(
-    first="""upgrade downgrade upgrade setting certificate same_address new_address backup group
-             five""",
-    second="upgrade new_settings return_with_new_settings upgrade",
-    previous="upgrade downgrade upgrade",
-)
+STEPS = "upgrade setting certificate same_address new_address backup group five"
 
 
 @pytest.mark.clients("java-5")
-@pytest.mark.parametrize("release", STEPS)
-def test_changes(release, network, image, options):
-    site = Changes(network, options, release)
-    for step in options.steps or STEPS[release].split():
+def test_changes(network, image, options):
+    site = Changes(network, options)
+    for step in options.steps or STEPS.split():
         getattr(site, step)()
+    site.verify()
+
+
+@pytest.mark.clients("java-5")
+def test_upgrade_and_return(network, image, options):
+    """No send fails. A Java consumer's group is protected, and a priority topic gets messages."""
+    site = Changes(network, options)
+    protected = f"{site.client.name}-{PLAIN.topic}"
+    quorumlog(f"group update {protected} keep.unread={protected} --yes")
+    admin.create_topic(GROUP_ADDRESS, PRIORITY_TOPIC, attributes="+message.type=PRIORITY")
+    nodes = site.addresses(10911).split(";")
+    since = time.time()
+    with steady_sends(nodes, PRIORITY_TOPIC, _SYS_MSG_PRIORITY_=URGENT) as sent:
+        for change in [site.upgrade, site.downgrade, site.upgrade]:
+            change()
+            settings = quorumlog(f"group show {protected}")
+            matches(settings, rf"keep\.unread\W+{protected}")
+            assert "no effect" not in settings
+    site.verify()
     for flow in REMOTING_FLOWS:
-        site.client.verify(flow)
-    assert not site.problems
+        assert not after(site.client.failed[flow.sender], since), flow.sender
+    stored = admin.read_topic(GROUP_ADDRESS, PRIORITY_TOPIC)
+    assert {message.body for message in stored if message.queue == URGENT} == set(sent)

@@ -1,9 +1,11 @@
-"""Priority topics with the released gRPC clients, and beside nodes of version 1.0.0.
+"""Priority topics with the released gRPC clients, and during an upgrade and a return.
 
 A program reads the commands `send BODY PRIORITY` and `receive COUNT`. It responds to each with one
 line that starts with `=`, and has `sent`, `failed ERROR`, or one BODY:PRIORITY for each message.
 """
 
+import contextlib
+import itertools
 import os
 import subprocess
 
@@ -12,8 +14,9 @@ import pytest
 from harness import admin, builds
 from harness.builds import SOURCES
 from harness.processes import Server, quorumlog
-from harness.waiting import patiently
+from harness.waiting import patiently, repeating, wait_for
 
+MIB = 1 << 20
 NAME = "jobs"
 LEVELS = 4
 ATTRIBUTES = "+message.type=PRIORITY"
@@ -74,55 +77,88 @@ def test_a_backlog_arrives_by_priority(library, groups, out):
     assert received + client.receive(len(BACKLOG) - 10) == BY_LEVEL
 
 
-def restart_with(group, nodes, binary):
-    for node in nodes:
-        node.stop()
-        node.command[0] = binary
-        node.start()
-        group.wait_for("healthy")
+@contextlib.contextmanager
+def steady_sends(addresses, topic, **properties):
+    """Sends during the block, and yields the list of the bodies. A failed send fails the block.
+
+    Like RocketMQ's producers, a send tries the next address after an error, three times in all.
+    """
+    sent = []
+    rotation = itertools.cycle(addresses)
+
+    def send():
+        body = b"%d" % len(sent)
+        errors = []
+        for address in itertools.islice(rotation, 3):
+            error = admin.error_of(admin.send, address, topic, body, timeout=3, **properties)
+            if not error:
+                sent.append(body)
+                return
+            errors.append(error)
+        raise AssertionError(f"a send has failed: {errors}")
+
+    with repeating(send, 0.02):
+        yield sent
+    print(f"{topic}: {len(sent)} sends, and none has failed")
+    assert sent
 
 
-def send(node, body, priority):
-    return admin.send(node.address, NAME, b"%d" % body, _SYS_MSG_PRIORITY_=priority)
+def protect(node, name, topic):
+    attributes = {"+keep.unread": topic}
+    admin.create_group(node.address, name, consumeBroadcastEnable=False, attributes=attributes)
+
+
+def use_both_features(group, leader, number, out):
+    """Lets `leader` serve the existing priority topic and protected group, and create new ones."""
+    if group.leader() is not leader:
+        patiently(lambda: quorumlog("leader transfer", leader.name, "--broker", leader.address))
+    assert group.roles()[0] is leader
+    admin.create_topic(leader.address, f"new-{number}", LEVELS, ATTRIBUTES)
+    protect(leader, f"new-{number}", f"new-{number}")
+
+    client = Client("grpc-python", group.addresses("grpc"), out)
+    for message in BACKLOG:
+        client.ask("send", *message)
+    assert client.receive(len(BACKLOG)) == BY_LEVEL
+    client.kill()
+
+    wait_for(lambda: leader.own_report()["protection"]["holding"], ["kept"])
+    assert int(admin.consume(leader.address, "kept", "orders", number)) == number + 1
+    assert group.leader() is leader
 
 
 @pytest.mark.clients(also=["grpc-python"])
 def test_upgrade_and_return(groups, options, out):
-    """The older version blocks a new priority topic. After a return, no message is lost."""
-    assert options.older, "pass --older"
-    group = groups.prepare()
+    """Replaces one node at a time under load. After each step, each version leads once.
+
+    A leader of 1.3.0 refuses a new priority topic or protection unless all nodes announce them.
+    """
+    assert options.older, "name the program of the previous release with --older"
+    group = groups.prepare(mappedFileSizeCommitLog=MIB, fileReservedBytes=MIB)
     for node in group.nodes:
         node.command[0] = options.older
-    leader, *followers = group.start().roles()
-    admin.create_topic(leader.address, "kept", attributes="+reserve.time=8760")
-    admin.create_group(leader.address, "kept", attributes={"+no.such.key": "1"})
-    admin.create_topic(leader.address, "deleted")
-    restart_with(group, followers, options.binary)
-    assert group.leader() is leader
-    admin.call(followers[0].address, admin.DELETE_TOPICS, dict(topicList=["deleted"]))
-    group.elect(followers)
-    with pytest.raises(admin.Rejected, match=f"reported it: {leader.name}"):
-        admin.create_topic(leader.address, NAME, attributes=ATTRIBUTES)
-
-    restart_with(group, [leader], options.binary)
+    leader = group.start().roles()[0]
     start(group)
-    admin.create_topic(leader.address, "kept", 8, "+reserve.time=8760")
-    admin.create_group(leader.address, "kept", attributes={"+no.such.key": "1"}, retryMaxTimes=1)
-    assert "reserve.time=8760 (no effect" in quorumlog(
-        "topic show kept -n", group.addresses("names")
-    )
-    assert "1 (no effect" in quorumlog("group show kept -n", group.addresses("names"))
-    for message in BACKLOG:
-        send(leader, *message)
+    for topic in ["orders", "load"]:
+        group.create_topic(topic)
+    # Only the protection keeps these orders, because the log then outgrows `fileReservedBytes`.
+    protect(leader, "kept", "orders")
+    for _ in range(20):
+        admin.send(leader.address, "orders")
+    for _ in range(8):
+        admin.send(leader.address, "load", bytes(MIB // 2), queue=1)
 
-    restart_with(group, group.nodes, options.older)
-    with pytest.raises(admin.Rejected, match="priorities are not supported"):
-        send(leader, 0, 0)
-    client = Client("grpc-python", group.addresses("grpc"), out)
-    with pytest.raises(AssertionError, match="failed"):
-        client.ask("send", 0, 0)
-    assert len(group.read(NAME)) == len(BACKLOG)
-    client.kill()
+    numbers = itertools.count()
+    with steady_sends(group.addresses("broker").split(";"), "load") as sent:
+        for binary, node in itertools.product([options.binary, options.older], group.nodes):
+            node.stop()
+            node.command[0] = binary
+            node.start()
+            group.wait_for("healthy")
+            for leader in {each.command[0]: each for each in group.nodes}.values():
+                use_both_features(group, leader, next(numbers), out)
+    assert {message.body for message in group.read("load", queues=1)} == set(sent)
 
-    restart_with(group, group.nodes, options.binary)
-    assert Client("grpc-python", group.addresses("grpc"), out).receive(len(BACKLOG)) == BY_LEVEL
+    # Without the protection, retention deletes the orders.
+    quorumlog("group update kept keep.unread=- --yes --broker", leader.address)
+    wait_for(lambda: admin.read_topic(leader.address, "orders", 1, gaps=True), [])

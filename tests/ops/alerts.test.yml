@@ -197,7 +197,7 @@ tests:
           - {labels: '{alertname="QuorumlogGroupAddressNotProbed",node_id="b"}', value: 1}
           - {labels: '{alertname="QuorumlogSettingsDiffer",node_id="b"}', value: 1}
 
-  - name: a topic is reported where it is stored and not kept, unless that version cannot tell
+  - name: a topic is reported where it is stored and not kept, unless RocketMQ stores it
     interval: 1m
     input_series:
       - {series: 'quorumlog_protected_groups{node_id="keeps",topic="t"}', values: 1x20}
@@ -205,7 +205,7 @@ tests:
       - {series: 'quorumlog_protected_groups{node_id="unrelated",topic="(other)"}', values: 0x20}
       - {series: 'rocketmq_messages_in_total{node_id="keeps",topic="t"}', values: 9x20}
       - {series: 'rocketmq_messages_in_total{node_id="lacks",topic="t"}', values: 9x20}
-      - {series: 'rocketmq_messages_in_total{node_id="older",topic="t"}', values: 9x20}
+      - {series: 'rocketmq_messages_in_total{node_id="rocketmq",topic="t"}', values: 9x20}
       - {series: 'rocketmq_messages_in_total{node_id="unrelated",topic="u"}', values: 9x20}
       - {series: 'quorumlog_filter_conflict{consumer_group="rolling"}', values: 1x5 stale}
       - {series: 'quorumlog_filter_conflict{consumer_group="lasting"}', values: 1x20}
@@ -215,3 +215,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuorumlogTopicNotKept",node_id="lacks"}', value: 1}
           - {labels: '{alertname="QuorumlogFiltersConflict",consumer_group="lasting"}', value: 1}
+
+  - name: a protected group that permits broadcasting is reported until its setting changes
+    interval: 1m
+    input_series:
+      - {series: 'quorumlog_protection_incomplete{node_id="broadcasts"}', values: 1x10 0x10}
+      - {series: 'quorumlog_protection_incomplete{node_id="protects"}', values: 0x20}
+    promql_expr_test:
+      - expr: count by (node_id) (ALERTS{alertstate="firing",alertname="QuorumlogGroupsNotProtected"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{node_id="broadcasts"}', value: 1}
+      - expr: ALERTS{alertname="QuorumlogGroupsNotProtected"}
+        eval_time: 15m
+        exp_samples: []

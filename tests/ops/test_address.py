@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from harness import images, pages
+from harness import pages
 from harness.hosts import Site
 from harness.network import GROUP_ADDRESS, GROUP_IP, NODES
 from harness.processes import shell
@@ -109,23 +109,6 @@ def a_rolling_change_completes(site):
             pending = 'ALERTS{alertname="QuorumlogSettingsDiffer"}'
             wait_until(lambda: not query(pending) and "the alert for the difference is not pending")
     status_has("healthy", "the settings of all nodes agree")
-
-
-def test_a_rolling_change_beside_the_first_release(site, options, out):
-    """Returns n2 to version 1.0.0, which reports no settings, and changes a key on all nodes."""
-    old = site.hosts[2]
-    assert options.older, "name version 1.0.0 with --older"
-    old.run(f"sed -i /^brokerGroupAddressCheck/d {FILE}")
-    old.install(images.package(options.older, out, images.RELEASES["first"]))
-    site.restart_by_runbook(old)
-    for host in site.hosts:
-        host.run(f"sed -i -e '$a fileReservedTime=100' -e /^fileReservedTime/d {FILE}")
-        site.restart_by_runbook(host)
-        if host is site.hosts[0]:
-            shell("quorumlog leader transfer n2")
-            status_has("differ in fileReservedTime", "healthy: n2 leads", "of n2 are unknown")
-            status_has("differ in fileReservedTime", "is served by", at=old.ip)
-    status_has("healthy", "the settings of n2 are unknown")
 
 
 def nodes_need_not_reach_a_balancer(site):

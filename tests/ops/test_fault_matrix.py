@@ -7,7 +7,7 @@ files as `--baseline`, a cell fails if its share is below the best baseline by m
     tests/run tests/ops/test_fault_matrix.py --binary=OLD --table=old.md
     tests/run tests/ops/test_fault_matrix.py --binary=NEW --baseline=old.md -k g1
 
-The folder fault-matrix has the tables of the earlier releases, from one run each.
+The row `fault-matrix` compares with the previous release in this way.
 
 A send passes if it is acknowledged within the timeout of RocketMQ's clients. Elections and
 downgrades count from the fault. The other columns cover the time from 10 s after the fault.

@@ -13,7 +13,6 @@ import pytest
 
 from harness import ROOT
 from harness.hosts import Host, Rack
-from harness.images import RELEASES
 from harness.network import CLIENTS as STRANGER
 from harness.network import GROUP_IP, NODES
 from harness.processes import run
@@ -204,17 +203,3 @@ def test_the_interface_is_created_again(routers):
     time.sleep(3)
     holder.add_own_address()
     check_move(routers, holder)
-
-
-def test_the_file_replaces_that_of_the_first_release(booted, file):
-    for router in booted:
-        router.restart_with(
-            run("git", "-C", ROOT, "show", f"{RELEASES['first']}:conf/{file}").stdout
-        )
-    # The changelog starts with the machine whose address is the second of its interface.
-    booted[0].stop_with_other_address()
-    booted[0].add_own_address()
-    for router in booted:
-        router.restart_with((ROOT / "conf" / file).read_text())
-        check_move(booted, router)
-        check_move(booted, booted[-1])
