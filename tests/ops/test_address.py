@@ -51,9 +51,9 @@ def resolves(name):
     wait_until(lambda: firing(name) and f"{name} still fires")
 
 
-def status_has(first_line, *parts, at=NODES[0]):
+def status_has(first_line, *parts):
     def differs():
-        text = shell(f"{STATUS.replace(NODES[0], at)} || true")
+        text = shell(f"{STATUS} || true")
         if first_line not in text.partition("\n")[0] or any(part not in text for part in parts):
             return f"the status lacks {first_line} or {parts}:\n{text}"
         return print(text)
