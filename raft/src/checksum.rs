@@ -6,6 +6,7 @@
 use std::ops::Deref;
 
 use bytes::Bytes;
+use quorumlog_runtime::crc::{crc32c, crc32c_append};
 
 /// The CRC32C polynomial. All values in this module are bit-reflected: the highest bit is x^0.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
@@ -39,7 +40,7 @@ impl Checksummed {
 
 impl From<Bytes> for Checksummed {
     fn from(bytes: Bytes) -> Checksummed {
-        let crc = crc_fast::crc32_iscsi(&bytes);
+        let crc = crc32c(&bytes);
         Checksummed { bytes, crc }
     }
 }
@@ -60,13 +61,13 @@ impl Deref for Checksummed {
 
 /// Returns the contribution of `crc` to the CRC of the same data followed by `len` more bytes.
 ///
-/// `len` must be below 4 GiB. `crc32c::crc32c_combine` gives the same result, but costs as much as
+/// `len` must be below 4 GiB. The general combination of two CRCs gives the same result, but costs as much as
 /// checksumming 150 to 300 KiB.
 fn shift_crc(crc: u32, len: usize) -> u32 {
     // The processor's CRC instruction passes over a few zeros faster than one multiplication takes.
     static ZEROS: [u8; 2048] = [0; 2048];
     let few = len % ZEROS.len();
-    let mut crc = !crc32c::crc32c_append(!crc, &ZEROS[..few]);
+    let mut crc = !crc32c_append(!crc, &ZEROS[..few]);
     let mut bits = len - few;
     while bits != 0 {
         crc = product(crc, BYTE_POWERS[bits.trailing_zeros() as usize]);
@@ -119,7 +120,7 @@ mod tests {
         ) {
             let at = at.index(bytes.len() + 1);
             let mut back = Checksummed::from(Bytes::from(bytes.clone()));
-            let whole = crc32c::crc32c(&bytes);
+            let whole = crc32c(&bytes);
             prop_assert_eq!(back.crc, whole);
             let front = back.split_to(at);
             prop_assert_eq!(&front, &Checksummed::from(Bytes::copy_from_slice(&bytes[..at])));

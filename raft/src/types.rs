@@ -35,6 +35,11 @@ pub fn is_remote(node: NodeId) -> bool {
 /// An error of a higher layer, such as the caller's state machine. It is only displayed.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// Returns the smallest number of `voters` that is more than half of them.
+pub const fn majority(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
 /// Displays a node id as operators write it, for log lines and errors: node 1 is `n0`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeName(pub NodeId);

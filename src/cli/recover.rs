@@ -375,8 +375,9 @@ fn print_loss(summary: &Summary, changes: TailChanges, format: Format) {
 }
 
 fn print_holes(report: &Report, format: Format) {
-    let time = |ms: Option<i64>| match ms.and_then(chrono::DateTime::from_timestamp_millis) {
-        Some(time) => time.format("%F %T%.3fZ").to_string(),
+    let time = |ms: Option<i64>| match ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
+    {
+        Some(time) => time.strftime("%F %T%.3fZ").to_string(),
         None => "an unknown time".to_string(),
     };
     format.step(&format!("Intact messages: {}.", report.messages));

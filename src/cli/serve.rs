@@ -3,7 +3,6 @@
 //! [`quorumlog_broker::node`] starts and stops the node. This module handles the process around it: flags,
 //! signals, resource limits, and re-executing the program when the node must restart.
 
-use std::convert::Infallible;
 use std::fs::Permissions;
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -92,7 +91,7 @@ async fn reload_on(
     mut signal: tokio::signal::unix::Signal,
     node: &RunningNode,
     args: &ServeArgs,
-) -> Infallible {
+) -> ! {
     loop {
         signal.recv().await;
         match load(args).and_then(|file| node.reload(&file).map_err(CliError::of)) {

@@ -1,11 +1,14 @@
 //! Text formatting: aligned tables and numbers with thousands separators.
 
+use indicatif::HumanCount;
+use unicode_width::UnicodeWidthStr;
+
 /// Renders a heading and rows as left-aligned columns, two spaces apart, without trailing spaces.
 pub(super) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
-    let mut widths: Vec<usize> = heading.iter().map(|h| h.chars().count()).collect();
+    let mut widths: Vec<usize> = heading.iter().map(|h| h.width()).collect();
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
+            *width = (*width).max(cell.width());
         }
     }
     let mut text = String::new();
@@ -14,7 +17,7 @@ pub(super) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
         let mut line = String::new();
         for (width, cell) in widths.iter().zip(row) {
             line += cell;
-            line += &" ".repeat(width + 2 - cell.chars().count());
+            line += &" ".repeat(width + 2 - cell.width());
         }
         text.push_str(line.trim_end());
         text.push('\n');
@@ -24,15 +27,7 @@ pub(super) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
 
 /// Formats a number with commas as thousands separators.
 pub(super) fn thousands(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+    HumanCount(number).to_string()
 }
 
 #[cfg(test)]
@@ -52,10 +47,8 @@ mod tests {
     }
 
     #[test]
-    fn thousands_are_separated_by_commas() {
-        assert_eq!(thousands(0), "0");
-        assert_eq!(thousands(999), "999");
-        assert_eq!(thousands(1_000), "1,000");
-        assert_eq!(thousands(12_345_678), "12,345,678");
+    fn a_chinese_character_takes_two_columns() {
+        let rows = [vec!["订单".to_string(), "1".to_string()]];
+        assert_eq!(render(&["key", "count"], &rows), "key   count\n订单  1\n");
     }
 }

@@ -126,7 +126,7 @@ impl Shared {
         let take = |armed: u64| armed.checked_sub(1);
         let armed = self
             .armed
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take);
         if armed.is_err() {
             return;
         }

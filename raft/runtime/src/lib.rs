@@ -5,6 +5,7 @@
 //! tasks      supervised tasks
 //! timing     durations of work and of waits for locks
 //! begin      polling a future before it is spawned, to preserve order
+//! crc        the checksum of files and frames
 //! sabotage   deliberate bugs for mutation tests
 //! ```
 
@@ -12,6 +13,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod begin;
+pub mod crc;
 pub mod env;
 pub mod sabotage;
 pub mod tasks;

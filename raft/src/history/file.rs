@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::BytesMut;
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::env::Files;
 
 use super::summary::Summary;
@@ -21,7 +22,7 @@ pub(crate) fn read(files: &dyn Files, dir: &Path) -> Summary {
         file.read_at(&mut bytes, file.len().ok()?.min(1 << 20) as usize, 0)
             .ok()?;
         let (body, crc) = bytes.split_last_chunk()?;
-        (crc32c::crc32c(body).to_le_bytes() == *crc).then(|| bincode::deserialize(body).ok())?
+        (crc32c(body).to_le_bytes() == *crc).then(|| bincode::deserialize(body).ok())?
     };
     read().unwrap_or_default()
 }
@@ -30,6 +31,6 @@ pub(crate) fn read(files: &dyn Files, dir: &Path) -> Summary {
 pub(crate) fn write(files: &dyn Files, dir: &Path, summary: &Summary) -> io::Result<()> {
     let body = bincode::serialize(summary).map_err(io::Error::other)?;
     let file = files.open(&dir.join(FILE), true)?;
-    file.write_all_at(&[&body, &crc32c::crc32c(&body).to_le_bytes()], 0)?;
+    file.write_all_at(&[&body, &crc32c(&body).to_le_bytes()], 0)?;
     file.set_len(body.len() as u64 + 4)
 }

@@ -31,3 +31,23 @@ pub use self::progress::{Extent, OnProgress, Progress};
 pub use self::purpose::Purpose;
 pub use self::recovery::{Recovery, Sources, TailChanges, TailChoice, Unchecked};
 pub use self::salvage::{DamagedLog, IntactEntry, read_intact};
+use crate::group::RaftConfig;
+use crate::log::{FlushMode, Options};
+use crate::types::NodeId;
+
+/// Returns the options with which a tool writes the log of the stopped `node`.
+fn log_options(config: &RaftConfig, group: String, node: NodeId) -> Options {
+    Options {
+        dir: config.dir.clone(),
+        group,
+        node,
+        level_max: config.level_max,
+        is_witness: false,
+        segment_bytes: config.segment_bytes,
+        trim_position: config.trim_position,
+        cache_bytes: 0,
+        direct_io: false,
+        reserve: 0,
+        flush: FlushMode::Sync,
+    }
+}

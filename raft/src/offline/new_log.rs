@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::backup::is_vacant;
 use super::contents;
 use super::error::{OfflineError, at};
+use super::log_options;
 use super::recovery::{FOUNDER_TEXT, members_of};
 use crate::group::RaftConfig;
 use crate::log::format::codec::{FRAME_BYTES, Kind, encode_members};
@@ -82,19 +83,10 @@ impl NewLog {
         resync_marker::write(files, &dir.join(UNRECOVERED), UNFINISHED_TEXT)?;
         config.group = next_name(&config.group, env.clock.wall_ms());
         let options = Options {
-            dir: dir.clone(),
-            group: config.group.clone(),
-            node: config.node,
-            level_max: config.level_max,
-            is_witness: false,
-            segment_bytes: config.segment_bytes,
-            trim_position: config.trim_position,
-            cache_bytes: 0,
-            direct_io: false,
-            reserve: 0,
             flush: FlushMode::Async {
                 interval: Duration::from_secs(1),
             },
+            ..log_options(&config, config.group.clone(), config.node)
         };
         // The log takes the lock itself. The marker keeps a node from starting in between.
         drop(lock);

@@ -22,6 +22,7 @@ use quorumlog_runtime::sabotage::{self, Sabotage};
 use super::contents::{self, CheckPayload, Contents, has, unlink};
 use super::copier::Method;
 use super::error::{OfflineError, at};
+use super::log_options;
 use super::progress::OnProgress;
 use super::purpose::Purpose;
 use super::survey::{Survey, addresses_in, lacks_voters, recorded_voters};
@@ -33,9 +34,7 @@ use crate::log::format::generation::base_name;
 use crate::log::format::names::{FENCED, FOUNDER, LINKS, LOCK, NODE_ID, UNRECOVERED, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, resync_marker};
-use crate::log::{
-    FlushMode, Identity, Log, LogReader, NewEntry, Note, OpenError, Options, Vote, is_rehearsal,
-};
+use crate::log::{Identity, Log, LogReader, NewEntry, Note, OpenError, Vote, is_rehearsal};
 use crate::peer::RollCallAnswer;
 use crate::types::{EntryId, Members, Peer};
 
@@ -337,20 +336,7 @@ impl Recovery {
     }
 
     fn open(&self, identity: &Identity) -> Result<Log, OpenError> {
-        let (config, dir) = (&self.config, &self.config.dir);
-        let options = Options {
-            dir: dir.clone(),
-            group: identity.group.clone(),
-            node: identity.node,
-            level_max: config.level_max,
-            is_witness: false,
-            segment_bytes: config.segment_bytes,
-            trim_position: config.trim_position,
-            cache_bytes: 0,
-            direct_io: false,
-            reserve: 0,
-            flush: FlushMode::Sync,
-        };
+        let options = log_options(&self.config, identity.group.clone(), identity.node);
         Log::open(options, &self.env)
     }
 

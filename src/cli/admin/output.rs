@@ -1,6 +1,6 @@
 //! Output of the admin commands, as text for a terminal or as JSON.
 
-use chrono::{DateTime, SecondsFormat};
+use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -55,8 +55,8 @@ pub(crate) fn cell(value: &Value) -> String {
 
 /// Formats milliseconds since the Unix epoch as RFC 3339. Returns `None` unless `ms` is positive.
 pub(super) fn time(ms: i64) -> Option<String> {
-    let time = DateTime::from_timestamp_millis(ms).filter(|_| ms > 0)?;
-    Some(time.to_rfc3339_opts(SecondsFormat::Millis, true))
+    let time = Timestamp::from_millisecond(ms).ok().filter(|_| ms > 0)?;
+    Some(format!("{time:.3}"))
 }
 
 /// Formats a count with a singular or plural noun: "1 queue", "1,200 messages".

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use chrono::{DateTime, SecondsFormat};
+use jiff::Timestamp;
 use quorumlog_client::{ClientError, Connection, QueryResult, StoredMessage, resolves_to};
 use quorumlog_protocol::message::{Record, parse_offset_message_id, property};
 use quorumlog_protocol::names::is_pending_topic;
@@ -268,11 +268,8 @@ fn describe(message: &Record<'_>) -> String {
     let (topic, queue, offset) = (message.topic(), message.queue_id(), message.queue_offset());
     let (position, store_ms) = (message.physical_offset(), message.store_ms());
     let properties = message.properties();
-    let time = DateTime::from_timestamp_millis(store_ms);
-    let time = time.map_or_else(
-        || format!("{store_ms} ms"),
-        |time| time.to_rfc3339_opts(SecondsFormat::Millis, true),
-    );
+    let time = Timestamp::from_millisecond(store_ms);
+    let time = time.map_or_else(|_| format!("{store_ms} ms"), |time| format!("{time:.3}"));
     let id = properties.value(property::UNIQ_KEY).unwrap_or("none");
     if is_pending_topic(topic) {
         return format!(

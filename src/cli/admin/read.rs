@@ -107,7 +107,7 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
 }
 
 fn read_in_sessions(args: &ReadArgs) -> Result<(), CliError> {
-    let (started_ms, mut warning) = (chrono::Utc::now().timestamp_millis(), String::new());
+    let (started_ms, mut warning) = (jiff::Timestamp::now().as_millisecond(), String::new());
     let mut reading = Reading {
         since: args.since,
         ..Reading::default()

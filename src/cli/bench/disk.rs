@@ -182,7 +182,7 @@ mod tests {
             duration: 0.1,
             json: true,
         };
-        run(&args).unwrap();
+        assert_eq!(run(&args).unwrap(), ExitCode::SUCCESS);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 

@@ -39,7 +39,7 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
         connections: connection_count(args, &targets) as usize,
         targets: targets.len(),
         in_flight: args.in_flight as usize,
-        born_ms: chrono::Utc::now().timestamp_millis(),
+        born_ms: jiff::Timestamp::now().as_millisecond(),
         measure_from,
         measure_until: measure_from + Duration::from_secs_f64(args.duration),
     });

@@ -10,6 +10,7 @@ use quorumlog_protocol::codes::request;
 use quorumlog_protocol::frame::encode_request;
 use quorumlog_protocol::header::SentExt;
 use quorumlog_protocol::message::{property, push_property};
+use quorumlog_runtime::crc::crc32c;
 
 /// The smallest request id. All ids have ten digits, so patching never changes a frame's length.
 pub(super) const OPAQUE_BASE: i32 = 1_000_000_000;
@@ -162,11 +163,11 @@ impl Template {
         let start = out.len();
         out.extend_from_slice(&self.frame);
         let copy = &mut out[start..];
-        let mut digits = itoa::Buffer::new();
-        copy[self.opaque_at..self.opaque_at + 10].copy_from_slice(digits.format(opaque).as_bytes());
+        let mut digits = core::fmt::NumBuffer::new();
+        copy[self.opaque_at..self.opaque_at + 10]
+            .copy_from_slice(opaque.format_into(&mut digits).as_bytes());
         if let Some(at) = self.delay_at {
-            let delay =
-                DELAY_MS.start + crc32c::crc32c(&keys.next.to_le_bytes()) % DELAY_MS.len() as u32;
+            let delay = DELAY_MS.start + crc32c(&keys.next.to_le_bytes()) % DELAY_MS.len() as u32;
             copy[at..at + DELAY_PLACEHOLDER.len()]
                 .copy_from_slice(format!("{delay:09}").as_bytes());
         }
@@ -252,7 +253,7 @@ fn hex(number: u64, place: &mut [u8]) {
     for (byte, pair) in number
         .to_be_bytes()
         .into_iter()
-        .zip(place.chunks_exact_mut(2))
+        .zip(place.as_chunks_mut::<2>().0)
     {
         pair[0] = DIGITS[usize::from(byte >> 4)];
         pair[1] = DIGITS[usize::from(byte & 15)];

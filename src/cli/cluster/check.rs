@@ -49,7 +49,7 @@ impl Checked {
 /// passes, its topic and its consumer group are deleted.
 pub(super) async fn check(nodes: &[Node]) -> Result<Vec<Checked>, CliError> {
     // The name is unique, so that a reused data directory does not affect the test.
-    let now = chrono::Utc::now().timestamp_millis();
+    let now = jiff::Timestamp::now().as_millisecond();
     let topic = format!("{TOPIC_PREFIX}{}-{now}", std::process::id());
     let mut results = Vec::new();
     for group in nodes.chunk_by(|a, b| a.group == b.group) {

@@ -10,7 +10,6 @@ mod nodes;
 mod page;
 mod plan;
 
-use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -167,7 +166,7 @@ async fn self_test(nodes: &mut Nodes) -> Result<bool, CliError> {
 }
 
 /// Reports the exits of nodes, and performs the actions from the control socket one at a time.
-async fn supervise(nodes: &mut Nodes, control: &UnixListener, page: &PageProxy) -> Infallible {
+async fn supervise(nodes: &mut Nodes, control: &UnixListener, page: &PageProxy) -> ! {
     loop {
         let accepted = tokio::time::timeout(POLL_INTERVAL, control.accept()).await;
         for line in nodes.newly_exited() {

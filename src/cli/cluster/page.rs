@@ -4,7 +4,6 @@
 //! with one node until that node fails. A node serves one read-only request per connection, so the
 //! proxy can repeat a request at the next node without parsing HTTP.
 
-use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ impl PageProxy {
     }
 
     /// Serves connections. Cancelling the future closes them.
-    pub async fn serve(&self, listener: TcpListener) -> Infallible {
+    pub async fn serve(&self, listener: TcpListener) -> ! {
         let mut connections = JoinSet::new();
         loop {
             if connections.len() >= CONNECTIONS_MAX {

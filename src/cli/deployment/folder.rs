@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use quorumlog_client::tls::Acceptor;
 use quorumlog_client::tls::issuer::certificate_hosts;
 use quorumlog_config::{IdentityFiles, KeyError, SecurityConfig, check_public_key};
+use quorumlog_runtime::crc::crc32c_append;
 use ring::hmac;
 
 use super::backup::{RESTIC_ENVIRONMENT, RESTIC_PASSWORD, RESTIC_SSH};
@@ -186,7 +187,7 @@ impl Folder {
             .flat_map(|node| &node.base)
             .map(|base| self.text(base));
         let texts = bases.chain([description.as_str()]).chain(self.version());
-        let public = texts.fold(0, |sum, text| crc32c::crc32c_append(sum, text.as_bytes()));
+        let public = texts.fold(0, |sum, text| crc32c_append(sum, text.as_bytes()));
         // The digest goes into Git, so it must not help to guess a secret.
         let key = self.text("node/cluster.secret").as_bytes();
         let key = hmac::Key::new(hmac::HMAC_SHA256, key);
@@ -195,7 +196,7 @@ impl Folder {
         // Without these files, the digest is that of version 1.2.0.
         let secrets = secrets.join("\0") + &RESTIC_SSH.map(|name| self.text(name)).concat();
         let signature = hmac::sign(&key, secrets.as_bytes());
-        crc32c::crc32c_append(public, signature.as_ref())
+        crc32c_append(public, signature.as_ref())
     }
 
     /// Returns the description with another revision, and without its comments and layout.

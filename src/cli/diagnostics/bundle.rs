@@ -2,14 +2,18 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
-
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, UNIX_EPOCH};
 
+use http_body_util::BodyExt;
+use hyper::Request;
+use hyper::client::conn::http1;
+use hyper::header::HOST;
+use hyper_util::rt::TokioIo;
 use quorumlog_config::{Variables, without_secrets};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use quorumlog_raft::BoxError;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
@@ -128,17 +132,21 @@ fn metrics(examined: &Examined, address: &str) -> io::Result<String> {
         .net_beside(config)
         .map_err(io::Error::other)?;
     let fetch = async {
-        let (mut stream, mut text) = (net.connect(address).await?, String::new());
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-        stream.flush().await?;
-        stream.read_to_string(&mut text).await.map(|_| text)
+        let stream = TokioIo::new(net.connect(address).await?);
+        let (mut sender, connection) = http1::handshake(stream).await?;
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(connection);
+        let request = Request::get("/metrics").header(HOST, address);
+        let response = sender.send_request(request.body(String::new())?).await?;
+        if !response.status().is_success() {
+            return Err(format!("{address} returned {}", response.status()).into());
+        }
+        let body = response.collect().await?.to_bytes();
+        Ok::<_, BoxError>(String::from_utf8(body.into())?)
     };
     let runtime = runtime(&mut Builder::new_current_thread()).map_err(io::Error::other)?;
-    let response = runtime.block_on(async { timeout(TIMEOUT, fetch).await })??;
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.starts_with("HTTP/1.0 200") => Ok(body.to_string()),
-        _ => Err(io::Error::other(format!("{address} returned no metrics"))),
-    }
+    let fetched = runtime.block_on(async { timeout(TIMEOUT, fetch).await })?;
+    fetched.map_err(io::Error::other)
 }
 
 fn tail(path: &Path) -> io::Result<String> {

@@ -158,7 +158,7 @@ fn explain(config: &Config) -> Vec<Row> {
 /// Explains a group that elects its leader.
 fn explain_group(config: &Config, place: &str) -> Vec<Row> {
     let nodes = config.group.peers.len();
-    let majority = nodes / 2 + 1;
+    let majority = quorumlog_raft::majority(nodes);
     let policy = config.acks;
     let at_least = |copies: usize| copies.max(majority);
     let copies = match policy.copies {

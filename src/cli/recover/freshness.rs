@@ -3,7 +3,6 @@
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::Path;
-use std::time::Duration;
 
 /// Returns whether a process holds the lock of the data directory `dir`, or `None` if that is
 /// unknown. Needs no write access, and keeps no lock, so the node can start during the backup.
@@ -26,8 +25,8 @@ pub(super) fn age(newest_ms: Option<i64>, now_ms: i64) -> String {
     };
     match u64::try_from(now_ms.saturating_sub(newest_ms) / 1000) {
         Ok(seconds) => {
-            let age = humantime::format_duration(Duration::from_secs(seconds));
-            format!("The newest message is {age} old")
+            let age = jiff::SignedDuration::from_secs(seconds.cast_signed());
+            format!("The newest message is {age:#} old")
         }
         Err(_) => "The newest message is ahead of this machine's clock".to_string(),
     }

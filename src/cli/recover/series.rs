@@ -7,7 +7,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use chrono::{DateTime, NaiveDateTime};
+use jiff::Timestamp;
 
 use crate::error::CliError;
 
@@ -62,8 +62,8 @@ impl Series {
         keep: usize,
     ) -> Result<PathBuf, CliError> {
         let path = |ms| {
-            let begun = DateTime::from_timestamp_millis(ms).unwrap_or_default();
-            self.dir.join(begun.format(NAME_FORMAT).to_string())
+            let begun = Timestamp::from_millisecond(ms).unwrap_or_default();
+            self.dir.join(begun.strftime(NAME_FORMAT).to_string())
         };
         // The schedule of another history may have begun in the same second.
         let mut names = (begun_ms..).step_by(1000).map(path);
@@ -90,7 +90,7 @@ pub(super) fn backups_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut backups = Vec::new();
     for entry in dir.read_dir()? {
         let name = entry?.file_name();
-        if NaiveDateTime::parse_from_str(&name.to_string_lossy(), NAME_FORMAT).is_ok() {
+        if jiff::civil::DateTime::strptime(NAME_FORMAT, name.as_encoded_bytes()).is_ok() {
             backups.push(dir.join(name));
         }
     }

@@ -6,12 +6,14 @@
 pub(super) mod secret;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{DirBuilder, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use fs_err::{self as fs, File};
+use jiff::Timestamp;
 use quorumlog_client::tls::issuer::{Authority, certificate_hosts, parse_host};
 use quorumlog_client::tls::{TlsError, certificate_expiry, generate_secret};
 use quorumlog_config::{IdentityFiles, security_dir};
@@ -247,8 +249,8 @@ fn renew(dir: &Path, added: &[String]) -> Result<(), SecureError> {
 
 fn describe(certificate: &Path) -> Result<String, TlsError> {
     Ok(format!(
-        "The certificate is valid for {} until {}.",
+        "The certificate is valid for {} until {:.0}.",
         certificate_hosts(certificate)?.join(", "),
-        humantime::format_rfc3339_seconds(certificate_expiry(certificate)?)
+        Timestamp::try_from(certificate_expiry(certificate)?).unwrap_or(Timestamp::MAX)
     ))
 }

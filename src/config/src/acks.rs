@@ -198,7 +198,7 @@ pub(super) fn read(
         let text = format!("has no effect: the group has {voters} nodes");
         warnings.push(source.warn("totalReplicas", &text));
     }
-    let majority = voters / 2 + 1;
+    let majority = quorumlog_raft::majority(voters);
     let policy = policy(source, voters, majority, warnings)?;
     warn_of_unused_timeout(source, &policy, majority, warnings);
     Ok(policy)

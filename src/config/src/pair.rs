@@ -1,5 +1,7 @@
 //! Master/slave mode: `brokerRole`, `brokerId` and `haListenPort`.
 
+use quorumlog_runtime::crc::crc32c;
+
 use super::group::MembershipConfig;
 use super::read::{ConfigError, Source};
 
@@ -95,7 +97,7 @@ pub(super) fn group(
 /// Such a broker must not displace a slave at the name server, nor a process on a copy of its
 /// directory. The id therefore depends on the address. It means nothing to an operator.
 pub fn standby_broker_id(address: &str) -> u64 {
-    1001 + u64::from(crc32c::crc32c(address.as_bytes()) % 1_000_000)
+    1001 + u64::from(crc32c(address.as_bytes()) % 1_000_000)
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ impl Property {
 /// Returns all properties in file order, including duplicates. The error is the number of a line
 /// with an invalid escape.
 pub(super) fn parse(text: &str) -> Result<Vec<Property>, usize> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text.trim_prefix('\u{feff}');
     let mut properties = Vec::new();
     let mut lines = text.lines().enumerate();
     while let Some((index, raw)) = lines.next() {
@@ -129,7 +129,7 @@ fn split(line: &str) -> (&str, &str) {
         .map_or(line.len(), |(at, _)| at);
     let (key, rest) = line.split_at(end);
     let rest = rest.trim_start_matches(BLANKS);
-    let rest = rest.strip_prefix(['=', ':']).unwrap_or(rest);
+    let rest = rest.trim_prefix(['=', ':']);
     (key, rest.trim_start_matches(BLANKS))
 }
 

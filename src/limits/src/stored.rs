@@ -22,7 +22,7 @@ use super::resource::Exceeded;
 const RECOUNT_DIVISOR: u64 = 50;
 
 /// An amount for each owner.
-type Parts = SmallVec<[(Owner, u64); 1]>;
+type Parts = SmallVec<(Owner, u64), 1>;
 
 fn add(parts: &mut Parts, owner: Owner, amount: u64) {
     match parts.iter_mut().find(|(known, _)| *known == owner) {

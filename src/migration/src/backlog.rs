@@ -74,7 +74,7 @@ impl Decisions {
 
     fn abandons(&self, prefix: &str, name: &str) -> bool {
         let mut names = self.abandoned.iter();
-        names.any(|given| given.strip_prefix(prefix).unwrap_or(given) == name)
+        names.any(|given| given.trim_prefix(prefix) == name)
     }
 
     /// Removes the rows that are empty, or that the operator has decided about.

@@ -30,7 +30,7 @@ const RENEW_AFTER: Duration = Duration::from_secs(20);
 pub async fn hold(context: &Context, name: &str) -> Result<(), MoveError> {
     let group = context.group(name).await?;
     // RocketMQ's name server identifies a broker by its address, so each group needs its own.
-    let [_, a, b, c] = crc32c::crc32c(name.as_bytes()).to_be_bytes();
+    let [_, a, b, c] = crc_fast::crc32_iscsi(name.as_bytes()).to_be_bytes();
     let address = format!("127.{a}.{b}.{c}:{CLOSED_PORT}");
     let request = admin::register_slave(&group, PLACEHOLDER_ID, &address);
     let servers = context.all_name_servers().await?;

@@ -98,7 +98,7 @@ pub fn check(scope: Scope, key: &str, value: &str) -> Result<(), AttributeError>
             "fileReservedTime sets the retention of all topics",
         )),
         (Scope::Group, PRIORITY_FACTOR, _) => percentage(value).map(drop).ok_or(NoPercentage),
-        (Scope::Group, KEEP_UNREAD, _) => is_topic_list(value).then_some(()).ok_or(NoTopics),
+        (Scope::Group, KEEP_UNREAD, _) => is_topic_list(value).ok_or(NoTopics),
         _ if key.starts_with("lite.") => Err(Unsupported(NO_LITE_TOPICS)),
         _ => Err(UnknownKey),
     }

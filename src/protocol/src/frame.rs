@@ -374,21 +374,21 @@ impl Head<'_> {
 
     /// Writes the JSON header with its keys in alphabetical order, as RocketMQ does.
     fn write_header(&self, out: &mut BytesMut) {
-        let mut number = itoa::Buffer::new();
+        let mut number = core::fmt::NumBuffer::new();
         out.put_slice(b"{\"code\":");
-        out.put_slice(number.format(self.code).as_bytes());
+        out.put_slice(self.code.format_into(&mut number).as_bytes());
         out.put_slice(b",\"extFields\":{");
         out.put_slice(self.ext.json());
         out.put_slice(b"},\"flag\":");
-        out.put_slice(number.format(self.flag).as_bytes());
+        out.put_slice(self.flag.format_into(&mut number).as_bytes());
         out.put_slice(b",\"language\":\"JAVA\",\"opaque\":");
-        out.put_slice(number.format(self.opaque).as_bytes());
+        out.put_slice(self.opaque.format_into(&mut number).as_bytes());
         if let Some(remark) = self.remark {
             out.put_slice(b",\"remark\":");
             write_string(out, cut(remark, REMARK_BYTES_MAX));
         }
         out.put_slice(b",\"serializeTypeCurrentRPC\":\"JSON\",\"version\":");
-        out.put_slice(number.format(VERSION).as_bytes());
+        out.put_slice(VERSION.format_into(&mut number).as_bytes());
         out.put_u8(b'}');
     }
 }

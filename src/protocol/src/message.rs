@@ -19,7 +19,7 @@ pub use ids::{
 pub use json::{JsonRecord, JsonRecordError, record_json};
 pub use properties::{HotProperties, Properties, push_property, tags_code};
 pub use record::{
-    NewRecord, Record, RecordError, fill_in, records, rename_topic, set_reconsume_times,
+    NewRecord, Record, RecordError, body_crc, fill_in, records, rename_topic, set_reconsume_times,
     split_records,
 };
 

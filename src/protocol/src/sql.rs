@@ -3,7 +3,7 @@
 mod condition;
 mod grammar;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use self::condition::Condition;
 use self::grammar::PropertyIndexes;
@@ -67,7 +67,7 @@ impl Sql {
 
     /// Returns whether the expression is true for the properties. An unknown result does not match.
     pub fn matches(&self, properties: Properties<'_>) -> bool {
-        let mut values: SmallVec<[Option<&str>; 8]> = smallvec![None; self.names.len()];
+        let mut values: SmallVec<Option<&str>, 8> = self.names.iter().map(|_| None).collect();
         for (name, value) in properties.iter() {
             if let Some(&slot) = self.names.get(name) {
                 values[slot] = Some(value);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use prost::Message;
 use quorumlog_drills::simulator;
 use quorumlog_protocol::grpc::TransactionResolution as Resolution;
@@ -104,16 +104,16 @@ impl Client {
 
     /// Signs all calls at the current time.
     pub fn signed(self, user: &str, password: &str) -> Client {
-        let now = chrono::DateTime::from_timestamp_millis(simulator::wall_ms()).unwrap();
-        self.signed_at(user, password, &now.format("%Y%m%dT%H%M%SZ").to_string())
+        let now = jiff::Timestamp::from_millisecond(simulator::wall_ms()).unwrap();
+        self.signed_at(user, password, &now.strftime("%Y%m%dT%H%M%SZ").to_string())
     }
 
     pub fn signed_at(self, user: &str, password: &str, date: &str) -> Client {
         let mac = Hmac::<sha1::Sha1>::new_from_slice(password.as_bytes()).unwrap();
-        let signature = mac.chain_update(date).finalize().into_bytes();
+        let signature = hex::encode_upper(mac.chain_update(date).finalize().into_bytes());
         let value = format!(
             "MQv2-HMAC-SHA1 Credential={user}, SignedHeaders=x-mq-date-time, \
-             Signature={signature:X}"
+             Signature={signature}"
         );
         self.with("x-mq-date-time", date)
             .with("authorization", &value)

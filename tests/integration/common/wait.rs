@@ -17,5 +17,5 @@ pub async fn until_ok<T, E: Debug>(what: &str, attempt: impl AsyncFnMut() -> Res
 
 /// Like [`until_ok`], for a condition without a value.
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    until_ok(what, async || holds().await.then_some(()).ok_or(false)).await;
+    until_ok(what, async || holds().await.ok_or(false)).await;
 }

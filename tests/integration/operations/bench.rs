@@ -37,7 +37,7 @@ async fn single_node() -> Cluster {
 }
 
 async fn wait_for_messages(cluster: &Cluster, count: u64) {
-    let attempt = async || (stored(cluster, 0)[0] >= count).then_some(()).ok_or(count);
+    let attempt = async || (stored(cluster, 0)[0] >= count).ok_or(count);
     let sent = retry(Duration::from_secs(30), Duration::from_millis(20), attempt).await;
     sent.expect("enough messages are sent");
 }

@@ -206,7 +206,7 @@ async fn status_names_two_generations_that_do_not_know_of_each_other() {
         let printed = run(&cluster, &status).unwrap_or_else(|failed| failed.stdout);
         let expected = ["degraded", ".recovered-", "Both generations"];
         let names_both = expected.iter().all(|words| printed.contains(words));
-        names_both.then_some(()).ok_or(printed)
+        names_both.ok_or(printed)
     })
     .await;
 }

@@ -377,7 +377,7 @@ async fn withstand(attack: Attack, memory_gib: u64) {
     let observe = async {
         let is_reached = async || {
             let is_reached = key.is_empty() || rejections(&cluster, targets[0], key).await > 0;
-            is_reached.then_some(()).ok_or(&progress.remarks)
+            is_reached.ok_or(&progress.remarks)
         };
         let reached = retry(REACHED_WITHIN, Duration::from_millis(200), is_reached).await;
         reached.expect(key);

@@ -67,12 +67,12 @@ fn probe() -> Message {
 
 /// Returns a broker whose messages expire at once, and whose hour of deletion is far away.
 fn deleting_on_request() -> Setup {
-    let other_hour = chrono::Local::now() + chrono::TimeDelta::hours(12);
+    let other_hour = jiff::ZonedDateTime::now() + jiff::SignedDuration::from_hours(12);
     Setup::single()
         .with("fileReservedTime", "0")
         .with("cleanResourceInterval", "100")
         .with("diskMaxUsedSpaceRatio", "100")
-        .with("deleteWhen", &other_hour.format("%H").to_string())
+        .with("deleteWhen", &other_hour.strftime("%H").to_string())
 }
 
 /// Starts a broker on a small disk. Its messages expire at once, but are deleted only on request,
@@ -312,7 +312,7 @@ async fn status_names_a_lack_of_inodes_and_a_size_of_zero() {
         let status = format!("status --namesrv {}", cluster.name_server(0));
         until_ok(reason, async || {
             let output = cli(&status).finish().stdout;
-            output.contains(reason).then_some(()).ok_or(output)
+            output.contains(reason).ok_or(output)
         })
         .await;
     }

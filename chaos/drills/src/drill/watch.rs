@@ -310,7 +310,7 @@ async fn follow(
 async fn wait_service(meter: &Meter, since: u64, within: Duration) -> bool {
     let acknowledged = async || {
         let any = meter.look(|measured| measured.acknowledged_since(since));
-        any.then_some(()).ok_or(())
+        any.ok_or(())
     };
     let served = retry(within, Duration::from_millis(20), acknowledged);
     served.await.is_ok()

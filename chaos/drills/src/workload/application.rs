@@ -179,7 +179,7 @@ impl Application {
     /// if `within` elapses first.
     pub async fn wait_for(&self, count: usize, result: SendResult, within: Duration) -> bool {
         let since = Instant::now();
-        let reached = async || (self.count(result, since) >= count).then_some(()).ok_or(());
+        let reached = async || (self.count(result, since) >= count).ok_or(());
         retry(within, POLL_INTERVAL, reached).await.is_ok()
     }
 
@@ -202,7 +202,7 @@ impl Application {
     pub async fn audit(&self, within: Duration, catch_up: Duration) -> Result<Audit, WireError> {
         let sends = self.ledger.lock().sends.len();
         let stored = retry(within, POLL_INTERVAL, async || self.read_topic().await).await?;
-        let passed = async || self.ledger().has_passed(&stored).then_some(()).ok_or(());
+        let passed = async || self.ledger().has_passed(&stored).ok_or(());
         // The audit reports a consumer that lags.
         let _passed = retry(catch_up, POLL_INTERVAL, passed).await;
         Ok(self.ledger().audit(sends, &stored))

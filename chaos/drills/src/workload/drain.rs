@@ -151,7 +151,7 @@ impl Drainer {
             let level = ends.first().is_some_and(|first| {
                 reached(first, at_least) && ends.iter().all(|ends| ends == first)
             });
-            level.then_some(()).ok_or_else(|| DrainError::Apart {
+            level.ok_or_else(|| DrainError::Apart {
                 after: self.settle,
                 ends: format!("{ends:?}"),
             })

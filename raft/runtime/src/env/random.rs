@@ -2,8 +2,6 @@
 //!
 //! The generator is seeded by the operating system, unless a simulation has seeded its thread.
 
-use std::convert::Infallible;
-
 use rand::{Rng, TryRng};
 
 /// Random number generator of the thread that created it.
@@ -42,13 +40,13 @@ pub fn process_id() -> u32 {
 }
 
 impl TryRng for NodeRng {
-    type Error = Infallible;
+    type Error = !;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, !> {
         Ok((self.try_next_u64()? >> 32) as u32)
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, !> {
         Ok(match &mut self.0 {
             Source::System(system) => system.next_u64(),
             #[cfg(any(test, feature = "testing"))]
@@ -56,7 +54,7 @@ impl TryRng for NodeRng {
         })
     }
 
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
         for chunk in bytes.chunks_mut(8) {
             let word = self.try_next_u64()?.to_le_bytes();
             chunk.copy_from_slice(&word[..chunk.len()]);

@@ -78,7 +78,7 @@ struct Disks {
 /// counts as having no space. If no disk is full, the result is false and the lease decides.
 fn majority_is_full(disks: Disks) -> bool {
     let with_space = disks.free + usize::from(!disks.own_full);
-    (disks.own_full || disks.full > 0) && with_space < disks.voters / 2 + 1
+    (disks.own_full || disks.full > 0) && with_space < crate::majority(disks.voters)
 }
 
 /// Returns the highest disk usage that a majority of `percents` reaches. Retention deletes messages

@@ -93,7 +93,7 @@ impl Quorum {
     /// Evaluates the newest grant of each voter, including the leader's own. No grant counts for
     /// longer than the leader's `lease`.
     fn of(voters: usize, mut grants: Vec<LeaseGrant>, lease: Duration, now: Instant) -> Quorum {
-        let majority = voters / 2 + 1;
+        let majority = crate::majority(voters);
         let age = |grant: &LeaseGrant| now.saturating_duration_since(grant.sent);
         grants.sort_unstable_by_key(age);
         let bound = grants

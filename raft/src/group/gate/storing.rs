@@ -92,7 +92,7 @@ impl OwnDisk {
 /// Checks that a majority of the `voters` can store a new entry. If all missing voters are
 /// unresponsive, the lease decides.
 pub(crate) fn check(voters: impl ExactSizeIterator<Item = Voter>) -> Result<(), Refusal> {
-    let mut missing = voters.len() / 2 + 1;
+    let mut missing = crate::majority(voters.len());
     let mut verdict = Ok(());
     for voter in voters {
         match voter {

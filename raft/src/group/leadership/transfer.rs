@@ -233,13 +233,13 @@ impl Transfers {
             }
         });
         let is_elected = task.await.is_ok() && self.connectivity.view.borrow().leader == Some(to);
-        is_elected.then_some(()).ok_or(TransferError::NotElected)
+        is_elected.ok_or(TransferError::NotElected)
     }
 
     /// Returns whether a voter that has not given way could commit messages without this node.
     pub async fn can_be_replaced(&self, view: &View) -> bool {
         let others = self.others(view, |_| true).await;
-        can_replace(&others, view.voters.len() / 2 + 1)
+        can_replace(&others, crate::majority(view.voters.len()))
     }
 
     /// Performs step 1 for the voters whose link `is_asked`.
@@ -284,7 +284,7 @@ impl Transfers {
             is_distant: false,
             can_lead: false,
         };
-        choose(reason, leader, &others, view.voters.len() / 2 + 1)
+        choose(reason, leader, &others, crate::majority(view.voters.len()))
     }
 
     /// Performs step 3, and waits for the next leader. An error means that the Raft core has
@@ -364,7 +364,7 @@ mod tests {
             ("01234 01234 01234 01234 -", true),
             ("01234 01234 01234 - -", false),
         ] {
-            let majority = text.split(' ').count() / 2 + 1;
+            let majority = crate::majority(text.split(' ').count());
             assert_eq!(
                 can_replace(&voters(text)[1..], majority),
                 expected,
@@ -402,7 +402,7 @@ mod tests {
             (Requested(2), "012 012 -", Err(Unavailable)),
         ] {
             let all = voters(text);
-            let majority = text.split(' ').count() / 2 + 1;
+            let majority = crate::majority(text.split(' ').count());
             assert_eq!(
                 choose(reason, all[0], &all[1..], majority),
                 expected,

@@ -78,7 +78,7 @@ impl Offer {
             }
             _ if self.is_witness => {
                 let skips = !self.is_reached || sabotage::on(Sabotage::WitnessTakesSnapshot);
-                skips.then_some(()).ok_or(InboundError::SnapshotNotNeeded)
+                skips.ok_or(InboundError::SnapshotNotNeeded)
             }
             Some(shortage) if self.local < self.retained.saturating_add(shortage) => {
                 Err(InboundError::LogTooLarge)

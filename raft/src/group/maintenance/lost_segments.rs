@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorumlog_runtime::crc::crc32c_append;
 use quorumlog_runtime::env::WriterMode;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::timeout;
@@ -287,7 +288,7 @@ async fn snapshot_of(link: &Link, config: &RaftConfig) -> Option<Checkpoint> {
         }
         offset += chunk.len() as u64;
         if config.is_witness {
-            crc = crc32c::crc32c_append(crc, &chunk);
+            crc = crc32c_append(crc, &chunk);
         }
     }
     match config.is_witness {

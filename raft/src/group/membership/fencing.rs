@@ -1,10 +1,9 @@
 //! The task with which a recovered node fences the addresses in its fence list.
 //!
 //! The calls to an address end only when the operator dismisses it. A successful call is not
-//! enough: a node of 1.0.0-rc.1 starts again, and so does an earlier snapshot of a fenced volume.
+//! enough: an earlier snapshot of a fenced volume can start again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ pub(crate) async fn run(
     env: Env,
     us: Identity,
     results: watch::Sender<Fencing>,
-) -> Infallible {
+) -> ! {
     // A group that was never recovered has no predecessor.
     let name = us.group.get();
     us.group.changed_from(base_name(&name)).await;

@@ -54,7 +54,7 @@ impl Resync {
 /// Returns the minimum number of intact nodes that intersects every majority of `nodes`. Together,
 /// that many nodes hold every committed entry.
 fn needed(nodes: usize) -> usize {
-    let majority = nodes / 2 + 1;
+    let majority = crate::majority(nodes);
     nodes - majority + 1
 }
 

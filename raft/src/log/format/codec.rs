@@ -6,6 +6,7 @@
 
 use bincode::Options;
 use bytes::Bytes;
+use quorumlog_runtime::crc::crc32c;
 
 use crate::checksum::Checksummed;
 use crate::types::{EntryId, Members, Position, Stamp};
@@ -105,7 +106,7 @@ pub(crate) fn encode_frame(record: &Record, group: u32) -> [u8; FRAME_BYTES] {
     frame[32..40].copy_from_slice(&record.id.index.to_le_bytes());
     frame[40..48].copy_from_slice(&record.position.to_le_bytes());
     frame[48..56].copy_from_slice(&record.prev_term.to_le_bytes());
-    let crc = record.payload.crc_after(crc32c::crc32c(&frame[8..]));
+    let crc = record.payload.crc_after(crc32c(&frame[8..]));
     frame[4..8].copy_from_slice(&crc.to_le_bytes());
     frame
 }
@@ -193,7 +194,7 @@ pub(crate) fn decode(bytes: &Bytes, group: u32) -> Result<Record, FrameError> {
         return Err(FrameError::Length(head.payload_len));
     }
     let payload = Checksummed::from(bytes.slice(FRAME_BYTES..));
-    if payload.crc_after(crc32c::crc32c(&bytes[8..FRAME_BYTES])) != u32_at(bytes, 4) {
+    if payload.crc_after(crc32c(&bytes[8..FRAME_BYTES])) != u32_at(bytes, 4) {
         return Err(FrameError::Checksum);
     }
     if bytes[13] != VERSION {
@@ -263,7 +264,7 @@ impl Expected {
 
 /// Returns the tag that identifies a group in every frame and header: the CRC32C of its name.
 pub(crate) fn group_tag(group: &str) -> u32 {
-    crc32c::crc32c(super::generation::base_name(group).as_bytes())
+    crc32c(super::generation::base_name(group).as_bytes())
 }
 
 fn bincode_options() -> impl Options {

@@ -4,6 +4,7 @@
 use std::io;
 
 use bytes::BytesMut;
+use quorumlog_runtime::crc::{crc32c, crc32c_append};
 use quorumlog_runtime::env::LogFile;
 
 use super::codec::{u32_at, u64_at};
@@ -123,7 +124,7 @@ fn from(blocks: &[u8], offset: u64) -> &[u8] {
 }
 
 fn header_crc(block: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&block[0..12]), &block[16..FIXED])
+    crc32c_append(crc32c(&block[0..12]), &block[16..FIXED])
 }
 
 fn encode_mark(sequence: u64, mark: &Mark) -> [u8; SLOT_BYTES] {

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use bytes::BytesMut;
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::env::{Env, Files, LogFile, open_for_check};
 
 use super::codec::{u32_at, u64_at};
@@ -97,7 +98,7 @@ fn decode(bytes: &[u8]) -> Option<Identity> {
     bytes.chunks(BLOCK as usize).find_map(|block| {
         let len = usize::from(u32_at(block.get(..FIXED)?, 24) as u16);
         let copy = block.get(..FIXED + len)?;
-        let is_intact = &copy[..8] == MAGIC && crc32c::crc32c(&copy[12..]) == u32_at(copy, 8);
+        let is_intact = &copy[..8] == MAGIC && crc32c(&copy[12..]) == u32_at(copy, 8);
         let group = String::from_utf8(copy[FIXED..].to_vec()).ok()?;
         let identity = Identity {
             group,
@@ -154,7 +155,7 @@ fn encode(identity: &Identity) -> Vec<u8> {
     bytes[24..26].copy_from_slice(&(name.len() as u16).to_le_bytes());
     bytes[26] = u8::from(identity.is_witness);
     bytes.extend_from_slice(name);
-    let crc = crc32c::crc32c(&bytes[12..]);
+    let crc = crc32c(&bytes[12..]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     bytes.resize(BLOCK as usize, 0);
     bytes.extend_from_within(..FIXED + name.len());

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::BytesMut;
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::env::Files;
 
 /// The notes of the master/slave protocol.
@@ -60,5 +61,5 @@ impl Note {
 
 fn encode(values: &[u64]) -> String {
     let text: String = values.iter().map(|value| format!("{value} ")).collect();
-    format!("{text}{:08x}\n", crc32c::crc32c(text.as_bytes()))
+    format!("{text}{:08x}\n", crc32c(text.as_bytes()))
 }

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorumlog_runtime::crc::{crc32c, crc32c_append};
 use quorumlog_runtime::env::{Files, LogFile, open_for_check};
 
 use super::codec::{u32_at, u64_at};
@@ -26,7 +27,7 @@ pub(crate) fn encode_slot(magic: u32, sequence: u64, content: &[u8; CONTENT]) ->
     slot[0..4].copy_from_slice(&magic.to_le_bytes());
     slot[8..16].copy_from_slice(&sequence.to_le_bytes());
     slot[16..56].copy_from_slice(content);
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&slot[0..4]), &slot[8..]);
+    let crc = crc32c_append(crc32c(&slot[0..4]), &slot[8..]);
     slot[4..8].copy_from_slice(&crc.to_le_bytes());
     slot
 }
@@ -34,7 +35,7 @@ pub(crate) fn encode_slot(magic: u32, sequence: u64, content: &[u8; CONTENT]) ->
 /// Returns the sequence number and content of a slot, or `None` if the slot is damaged.
 pub(crate) fn decode_slot(magic: u32, bytes: &[u8]) -> Option<(u64, [u8; CONTENT])> {
     let slot = bytes.get(..SLOT_BYTES)?;
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&slot[0..4]), &slot[8..]);
+    let crc = crc32c_append(crc32c(&slot[0..4]), &slot[8..]);
     if u32_at(slot, 0) != magic || u32_at(slot, 4) != crc {
         return None;
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use bincode::Options;
 use bytes::{Bytes, BytesMut};
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::env::Files;
 
 use crate::types::{AppliedMark, Checkpoint, Members};
@@ -20,13 +21,13 @@ pub(crate) fn encode(snapshot: &Checkpoint) -> Bytes {
     let mark = bincode::DefaultOptions::new().serialize(&snapshot.mark);
     let mark = mark.expect("serializing to memory cannot fail");
     let mut bytes = [&MAGIC[..], &mark, &snapshot.bytes].concat();
-    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    bytes.extend(crc32c(&bytes).to_le_bytes());
     bytes.into()
 }
 
 pub(crate) fn decode(bytes: &Bytes) -> Option<Checkpoint> {
     let (checked, crc) = bytes.split_last_chunk()?;
-    if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
+    if crc32c(checked) != u32::from_le_bytes(*crc) {
         return None;
     }
     let (mark, rest) = split_mark(checked)?;

@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::BytesMut;
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::env::Files;
 
 use super::codec::{Record, u32_at, u64_at};
@@ -137,7 +138,7 @@ impl Table {
             bytes.extend_from_slice(&term.to_le_bytes());
             bytes.extend_from_slice(&first.to_le_bytes());
         }
-        let crc = crc32c::crc32c(&bytes[16..]);
+        let crc = crc32c(&bytes[16..]);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
@@ -146,7 +147,7 @@ impl Table {
         if bytes.len() < FIXED
             || &bytes[0..8] != MAGIC
             || u32_at(bytes, 8) != VERSION
-            || u32_at(bytes, 12) != crc32c::crc32c(&bytes[16..])
+            || u32_at(bytes, 12) != crc32c(&bytes[16..])
         {
             return None;
         }
@@ -161,9 +162,17 @@ impl Table {
             first: u64_at(bytes, 16),
             first_index: u64_at(bytes, 24),
             end: u64_at(bytes, 32),
-            offsets: offsets.chunks_exact(4).map(|at| u32_at(at, 0)).collect(),
+            offsets: offsets
+                .as_chunks()
+                .0
+                .iter()
+                .copied()
+                .map(u32::from_le_bytes)
+                .collect(),
             terms: terms
-                .chunks_exact(16)
+                .as_chunks::<16>()
+                .0
+                .iter()
                 .map(|run| (u64_at(run, 0), u64_at(run, 8)))
                 .collect(),
         })

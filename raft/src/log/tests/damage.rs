@@ -1,6 +1,7 @@
 //! Tests of damaged files: which damage is truncated, rejected or rebuilt, and that damaged bytes
 //! are never served.
 
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::env::Files;
 use quorumlog_runtime::env::faulty::FaultyFiles;
 
@@ -158,7 +159,7 @@ async fn an_intact_entry_of_an_unknown_format_is_rejected_and_not_truncated() {
         let mut other = bytes(&files);
         let entry = &mut other[at..at + FRAMED];
         entry[changed] += 7;
-        let crc = crc32c::crc32c(&entry[8..]);
+        let crc = crc32c(&entry[8..]);
         entry[4..8].copy_from_slice(&crc.to_le_bytes());
         let copy = files.fork();
         copy.put(&segment_path(0), other.clone());

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::env::faulty::FaultyFiles;
 
 use super::support::*;
@@ -176,7 +177,7 @@ async fn a_directory_of_another_format_version_is_not_treated_as_damaged() {
         let mut bytes = files.bytes(&path).expect("the file")[..29].to_vec();
         bytes[..8].copy_from_slice(magic);
         bytes[12] = version;
-        let crc = crc32c::crc32c(&bytes[12..]);
+        let crc = crc32c(&bytes[12..]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
         files.put(&path, bytes);
         // Any change of a file would fail with another error.

@@ -225,9 +225,7 @@ fn check_plausible(
     let is_plausible = vote.committed == committed
         && vote.term < COUNTER_MAX
         && entries.iter().flatten().all(is_known);
-    is_plausible
-        .then_some(())
-        .ok_or(CodecError::Implausible(what))
+    is_plausible.ok_or(CodecError::Implausible(what))
 }
 
 pub(crate) fn encode_vote(request: &VoteRequest) -> Vec<u8> {
@@ -336,7 +334,7 @@ pub(crate) fn decode_append(
     let mut previous = data.previous;
     let mut rest = payload.clone();
     rest.split_to(table_end);
-    for header in table.chunks_exact(ENTRY_HEADER_BYTES) {
+    for header in table.as_chunks::<ENTRY_HEADER_BYTES>().0 {
         let (id, kind, length) = entry_header(header);
         let expected = previous.map_or(Some(0), |previous| previous.index.checked_add(1));
         if Some(id.index) != expected || previous.is_some_and(|previous| id.term < previous.term) {

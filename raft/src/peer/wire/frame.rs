@@ -6,6 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorumlog_runtime::crc::{crc32c, crc32c_append};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -160,7 +161,7 @@ impl OutFrame {
         first.put_u32_le(0);
         first.put_u64_le(id);
         first.put_slice(head);
-        let mut crc = crc32c::crc32c_append(crc32c::crc32c(&first[..4]), &first[8..]);
+        let mut crc = crc32c_append(crc32c(&first[..4]), &first[8..]);
         for piece in body {
             crc = piece.crc_after(crc);
         }
@@ -245,10 +246,7 @@ impl FirstBytes {
 
 impl std::fmt::Display for FirstBytes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for byte in &self.0 {
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        f.write_str(&hex::encode(&self.0))
     }
 }
 
@@ -269,7 +267,7 @@ fn frame_bytes(prefix: &[u8], limit: usize) -> Result<usize, FrameError> {
 fn check(header: &[u8], payload: Bytes) -> Result<Frame, FrameError> {
     let first = || FirstBytes::of(header);
     let payload = Checksummed::from(payload);
-    let front = crc32c::crc32c_append(crc32c::crc32c(&header[..4]), &header[8..HEADER_BYTES]);
+    let front = crc32c_append(crc32c(&header[..4]), &header[8..HEADER_BYTES]);
     let expected = payload.crc_after(front);
     let found = le_u32(&header[4..]);
     // A frame that was corrupted in transit must never be accepted.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_runtime::crc::{crc32c, crc32c_append};
 use serde::{Deserialize, Serialize};
 
 use crate::types::{EntryId, Levels, Members, NodeId, WriteKind};
@@ -33,7 +34,7 @@ pub(crate) struct PeerStatus {
     /// Index of the last entry that the node has fsynced and knows to be committed.
     pub stored: Option<u64>,
     pub levels: Levels,
-    /// Follows the other fields as one byte, unless it is zero. Versions before 1.3.0 ignore it.
+    /// Follows the other fields as one byte, unless it is zero.
     #[serde(skip)]
     pub slowness: Slowness,
 }
@@ -125,15 +126,13 @@ impl ConfigChecksum {
         let mut tag = ConfigChecksum {
             nodes: 0,
             addresses: 0,
-            others: lines.fold(0, |crc, line| crc32c::crc32c_append(crc, line.as_bytes())),
+            others: lines.fold(0, |crc, line| crc32c_append(crc, line.as_bytes())),
         };
         for (node, address) in peers {
-            tag.nodes = crc32c::crc32c_append(tag.nodes, &node.to_le_bytes());
+            tag.nodes = crc32c_append(tag.nodes, &node.to_le_bytes());
             // The sum ignores which id has which address, because a node in controller mode starts
             // with a guess. The handshake reports a wrong id.
-            tag.addresses = tag
-                .addresses
-                .wrapping_add(crc32c::crc32c(address.as_bytes()));
+            tag.addresses = tag.addresses.wrapping_add(crc32c(address.as_bytes()));
         }
         tag
     }

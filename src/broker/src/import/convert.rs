@@ -365,5 +365,5 @@ fn check_priority(record: &Record<'_>, topic: &TopicConfig) -> Result<(), String
         || names::group_of(&topic.name).is_some()
         || is_priority(&topic.attributes);
     let why = "has a priority, which needs the topic attribute message.type=PRIORITY";
-    is_accepted.then_some(()).ok_or_else(|| why.to_string())
+    is_accepted.ok_or_else(|| why.to_string())
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorumlog_config::{BrokerRole, CONTROLLERS_FILE, Config, MembershipConfig};
 use quorumlog_raft::log::identity_in;
 use quorumlog_raft::offline::{self, Contents, Links, OfflineError, OnProgress, Purpose, Sources};
@@ -84,8 +84,8 @@ impl Summary {
     /// Describes the end of the log for operators.
     pub fn end(&self) -> String {
         let time = self.newest_message_ms;
-        let message = match time.and_then(DateTime::from_timestamp_millis) {
-            Some(time) => format!("newest message stored at {}", time.format("%F %T%.3fZ")),
+        let message = match time.and_then(|ms| Timestamp::from_millisecond(ms).ok()) {
+            Some(time) => format!("newest message stored at {}", time.strftime("%F %T%.3fZ")),
             None => "no retained messages".to_string(),
         };
         format!("entry {} ({message})", self.log.last)

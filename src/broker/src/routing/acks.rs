@@ -25,8 +25,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::DateTime;
 use futures_util::StreamExt;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use quorumlog_api::{AckStatus, Failure};
 use quorumlog_config::{AckPolicy, Copies};
@@ -113,7 +113,7 @@ impl Acks {
 
     /// Returns the size of a majority of the voters. Every committed entry has this many copies.
     fn majority(&self) -> usize {
-        self.group.view().borrow().voters.len() / 2 + 1
+        quorumlog_raft::majority(self.group.view().borrow().voters.len())
     }
 
     fn required(&self, in_sync: usize) -> RequiredAcks {
@@ -319,15 +319,14 @@ impl Acks {
         } else {
             tracing::info!(in_sync = %present, out_of_sync = %gone, %writes, "{CHANGED}");
         }
-        let at =
-            DateTime::from_timestamp_millis(self.group.env().clock.wall_ms()).unwrap_or_default();
+        let at = Timestamp::from_millisecond(self.group.env().clock.wall_ms()).unwrap_or_default();
         let mut cache = self.cache.lock();
         if cache.changes.len() == CHANGES_MAX {
             cache.changes.pop_front();
         }
         cache.changes.push_back(format!(
             "{} in sync: {present}; out of sync: {gone}; writes: {writes}",
-            at.format("%F %TZ")
+            at.strftime("%F %TZ")
         ));
     }
 

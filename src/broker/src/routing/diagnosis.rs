@@ -48,7 +48,7 @@ impl Evidence {
         let Evidence {
             voters, responding, ..
         } = *self;
-        let needed = voters / 2 + 1;
+        let needed = quorumlog_raft::majority(voters);
         let verb = if responding == 1 {
             "responds"
         } else {

@@ -68,7 +68,7 @@ pub(crate) struct Messages {
     /// The record fields that all messages share. Its topic, flag, properties and body are unused.
     pub common: NewRecord<'static>,
     /// The individual messages of the send.
-    pub each: SmallVec<[Message; 1]>,
+    pub each: SmallVec<Message, 1>,
     /// The way in which apply recognizes a retry and skips the duplicate.
     pub deduplicate: Deduplication,
     /// Whether the acknowledgement policy applies (the `WAIT` property).
@@ -122,7 +122,7 @@ pub(crate) fn kind_of(command: &Command) -> WriteKind {
         Command::PurgeDeadLetters { .. } | Command::DeleteTopic { .. } => WriteKind::Reclaim,
         // After a restart, retention waits until the clock has resumed.
         Command::ResumeClock { .. } => WriteKind::Reclaim,
-        // A node that has returned to an older version ends the protection that fills the disk.
+        // An announcement can lower the retention limits that fill the disk.
         Command::AnnounceNode(_) => WriteKind::Reclaim,
         // The router has checked the space for a pop, which is larger for a protected group.
         Command::Pop(..) | Command::ForwardedPop(..) | Command::EnsureOffsets { .. } => {
@@ -179,7 +179,7 @@ impl Change {
     fn encode(&self, entry: &mut EntryBuilder) {
         match self {
             Change::Messages(messages) => {
-                let records: SmallVec<[NewRecord<'_>; 1]> = messages.records().collect();
+                let records: SmallVec<NewRecord<'_>, 1> = messages.records().collect();
                 entry.push_send(&records, messages.deduplicate);
             }
             Change::Delivery {

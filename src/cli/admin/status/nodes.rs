@@ -80,9 +80,7 @@ pub(super) fn missing_witnesses(members: &[Member]) -> impl Iterator<Item = &Mem
 
 /// Returns the leader with the highest term. An isolated former leader may still report that role.
 pub(super) fn leader(nodes: &[NodeStatus]) -> Option<&NodeReport> {
-    reports(nodes)
-        .filter(|node| node.leads())
-        .max_by_key(|node| node.term)
+    quorumlog_client::status::leader_among(reports(nodes))
 }
 
 /// Returns the node's role in the terms of its replication mode.

@@ -128,7 +128,7 @@ fn a_witness_is_shown_with_its_tail_and_also_while_it_is_down() {
     let witness = r#"{"name":"n2",
         "witness":{"bytes":3145728,"available_bytes":9437184,"seconds_left":90}}"#;
     let text = render(&[node("h:2", LEADER), node("h:3", witness)], &[], false);
-    let line = "witness n2: tail 3 MiB, room for 9 MiB more, full in 2 min";
+    let line = "witness n2: tail 3.00 MiB, room for 9.00 MiB more, full in 2 min";
     assert!(text.contains(line), "{text}");
     let down = Member {
         is_witness: true,

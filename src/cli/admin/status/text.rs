@@ -119,32 +119,32 @@ fn details(nodes: &[NodeStatus], master_slave: bool) -> String {
 /// Describes the speed of a replica that responds.
 fn speed_line(replica: &Replica) -> Option<String> {
     let wait_ms = replica.wait_ms?;
-    let rate = table::thousands(replica.bytes_per_second? >> 10);
+    let rate = HumanBytes(replica.bytes_per_second?);
     let label = &replica.label;
     Some(format!(
-        "replication to {label}: {rate} KiB/s, and entries wait for up to {wait_ms} ms\n"
+        "replication to {label}: {rate}/s, and entries wait for up to {wait_ms} ms\n"
     ))
 }
 
 /// Describes the remaining work of a replica that is far behind.
 fn catch_up_line(replica: &Replica) -> Option<String> {
     let minutes = replica.catch_up_seconds?.div_ceil(60);
-    let size = table::thousands(replica.lag_bytes? >> 20);
+    let size = HumanBytes(replica.lag_bytes?);
     let label = &replica.label;
     Some(format!(
-        "catch-up of {label}: {size} MiB left, about {minutes} min at the current rate\n"
+        "catch-up of {label}: {size} left, about {minutes} min at the current rate\n"
     ))
 }
 
 /// Describes the tail of a witness, and how long it can still grow.
 fn tail_line(node: &NodeReport) -> Option<String> {
     let (tail, name) = (node.witness?, &node.name);
-    let [size, room] = [tail.bytes, tail.available_bytes].map(|all| table::thousands(all >> 20));
+    let [size, room] = [tail.bytes, tail.available_bytes].map(HumanBytes);
     let deadline = tail.seconds_left.map_or(String::new(), |seconds| {
         format!(", full in {} min at the current rate", seconds.div_ceil(60))
     });
     Some(format!(
-        "witness {name}: tail {size} MiB, room for {room} MiB more{deadline}\n"
+        "witness {name}: tail {size}, room for {room} more{deadline}\n"
     ))
 }
 

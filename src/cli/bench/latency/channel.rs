@@ -158,7 +158,9 @@ fn check_status(headers: &HeaderMap) -> io::Result<()> {
 /// Returns the headers of the Java client, so that a measurement includes the deduplication that
 /// quorumlog performs for that library.
 fn headers(client_id: &str) -> io::Result<HeaderMap> {
-    let date = chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string();
+    let date = jiff::Timestamp::now()
+        .strftime("%Y%m%dT%H%M%SZ")
+        .to_string();
     let signed = Identity::get()
         .credentials
         .as_ref()
@@ -187,10 +189,9 @@ fn headers(client_id: &str) -> io::Result<HeaderMap> {
 fn authorization(user: &Credentials, date: &str) -> String {
     let signature = STANDARD.decode(signature::of_text(&user.password, [date.as_bytes()]));
     let signature = signature.expect("a signature is Base64");
-    let digits: Vec<String> = signature.iter().map(|byte| format!("{byte:02X}")).collect();
     format!(
         "MQv2-HMAC-SHA1 Credential={}, SignedHeaders=x-mq-date-time, Signature={}",
         user.username,
-        digits.concat()
+        hex::encode_upper(signature)
     )
 }

@@ -134,7 +134,7 @@ async fn producer(
 
 /// Returns a send request for each queue.
 fn templates(args: &LatencyArgs, target: &Target) -> Vec<Template> {
-    let born_ms = chrono::Utc::now().timestamp_millis();
+    let born_ms = jiff::Timestamp::now().as_millisecond();
     let template = |queue| {
         let shape = Shape {
             topic: &args.common.topic,

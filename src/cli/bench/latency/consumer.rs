@@ -3,7 +3,6 @@
 //! Like the Java push consumer, it commits its offset with every pull, and acknowledges every
 //! popped message with a request of its own.
 
-use std::convert::Infallible;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -46,11 +45,7 @@ pub(super) struct Consumer {
 
 impl Consumer {
     /// Receives messages and records them. Returns only if the connection fails.
-    pub async fn run(
-        mut self,
-        stream: Box<dyn PeerStream>,
-        ledger: Shared,
-    ) -> io::Result<Infallible> {
+    pub async fn run(mut self, stream: Box<dyn PeerStream>, ledger: Shared) -> io::Result<!> {
         let (mut reader, mut writer) = tokio::io::split(stream);
         let (mut out, mut input) = (BytesMut::new(), BytesMut::new());
         (0..self.offsets.len()).for_each(|queue| self.encode_poll(queue, &mut out));
@@ -157,7 +152,7 @@ impl Consumer {
             ext.push("maxMsgNums", MESSAGES_MAX);
             ext.push("invisibleTime", INVISIBLE_MS);
             ext.push("pollTime", LONG_POLL_MS);
-            ext.push("bornTime", chrono::Utc::now().timestamp_millis());
+            ext.push("bornTime", jiff::Timestamp::now().as_millisecond());
             ext.push("initMode", 0);
             ext.push("expType", "TAG");
             ext.push("exp", "*");

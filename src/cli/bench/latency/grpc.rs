@@ -3,7 +3,6 @@
 //! The consumer is a simple consumer with one receive call in flight for each queue. Like the Java
 //! client, it acknowledges every message with a call of its own.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -73,7 +72,7 @@ impl GrpcProducer {
     }
 
     fn message(&self, number: u32) -> grpc::Message {
-        let born_ms = chrono::Utc::now().timestamp_millis();
+        let born_ms = jiff::Timestamp::now().as_millisecond();
         grpc::Message {
             topic: Some(Resource::named(&self.topic)),
             system_properties: Some(grpc::SystemProperties {
@@ -149,14 +148,14 @@ impl GrpcConsumer {
     }
 
     /// Receives, records and acknowledges messages. Returns only after a gRPC error.
-    pub async fn run(self, ledger: Shared) -> io::Result<Infallible> {
+    pub async fn run(self, ledger: Shared) -> io::Result<!> {
         let queues = 0..self.member.target.queues.cast_signed();
         let polls = try_join_all(queues.map(|queue| self.poll(queue, &ledger)));
         let (never, _) = tokio::try_join!(self.send_heartbeats(), polls)?;
         Ok(never)
     }
 
-    async fn send_heartbeats(&self) -> io::Result<Infallible> {
+    async fn send_heartbeats(&self) -> io::Result<!> {
         loop {
             tokio::time::sleep(HEARTBEAT_INTERVAL).await;
             let request = grpc::HeartbeatRequest {
@@ -167,7 +166,7 @@ impl GrpcConsumer {
         }
     }
 
-    async fn poll(&self, queue: i32, ledger: &Shared) -> io::Result<Infallible> {
+    async fn poll(&self, queue: i32, ledger: &Shared) -> io::Result<!> {
         let mut acks = Calls::new();
         loop {
             make_room(&mut acks, ACKS_MAX).await?;

@@ -153,7 +153,7 @@ impl Measurement {
         Measurement {
             name: name.cloned().unwrap_or_else(|| addresses.join(", ")),
             workload: workload(args, targets),
-            start_ms: (chrono::Utc::now() - ledger.window.start.elapsed()).timestamp_millis(),
+            start_ms: (jiff::Timestamp::now() - ledger.window.start.elapsed()).as_millisecond(),
             profiles,
             own_cpu_us_per_message: own,
             cpu_us_per_message: total_cpu(&processes),

@@ -1,6 +1,5 @@
 //! One producer connection of the remoting protocol.
 
-use std::convert::Infallible;
 use std::io;
 use std::time::Instant;
 
@@ -26,7 +25,7 @@ pub(super) struct Producer {
 
 impl Producer {
     /// Sends the messages and records their responses. Returns only if the connection fails.
-    pub async fn run(self, stream: Box<dyn PeerStream>, ledger: Shared) -> io::Result<Infallible> {
+    pub async fn run(self, stream: Box<dyn PeerStream>, ledger: Shared) -> io::Result<!> {
         let (reader, writer) = tokio::io::split(stream);
         let ((), never) = tokio::try_join!(self.send(writer), receive(reader, &ledger))?;
         Ok(never)
@@ -57,10 +56,7 @@ impl Producer {
     }
 }
 
-async fn receive(
-    mut reader: ReadHalf<Box<dyn PeerStream>>,
-    ledger: &Shared,
-) -> io::Result<Infallible> {
+async fn receive(mut reader: ReadHalf<Box<dyn PeerStream>>, ledger: &Shared) -> io::Result<!> {
     let mut replies = Replies::new();
     loop {
         let count = reader.read(replies.space()).await?;

@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use indicatif::HumanBytes;
+use jiff::Timestamp;
 use quorumlog_config::Config;
 use quorumlog_raft::log::{base_name, supersedes};
 use quorumlog_runtime::env::Space;
@@ -51,13 +52,16 @@ impl Backup {
         })
     }
 
-    fn time(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_secs(self.begun)
+    fn time(&self) -> Timestamp {
+        Timestamp::from_second(self.begun as i64).unwrap_or_default()
     }
 
     /// Returns whether `name` is the id or the start of this backup.
     fn has_name(&self, name: &str) -> bool {
-        self.id == name || humantime::parse_rfc3339(name).is_ok_and(|time| time == self.time())
+        self.id == name
+            || name
+                .parse::<Timestamp>()
+                .is_ok_and(|time| time == self.time())
     }
 
     fn continues(&self, earlier: &Backup) -> bool {
@@ -99,7 +103,7 @@ impl Backup {
 
 impl fmt::Display for Backup {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = humantime::format_rfc3339_seconds(self.time());
+        let time = self.time();
         write!(out, "{time} ({}, id {}, ", HumanBytes(self.bytes), self.id)?;
         match &self.record {
             // Version 1.2.0 recorded no host.

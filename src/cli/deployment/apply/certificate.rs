@@ -63,5 +63,8 @@ pub(super) fn can_verify(host: &Host, certificate: &str) -> bool {
 }
 
 fn shown(time: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(time).to_string()
+    format!(
+        "{:.0}",
+        jiff::Timestamp::try_from(time).unwrap_or(jiff::Timestamp::MAX)
+    )
 }

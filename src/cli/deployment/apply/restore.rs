@@ -6,9 +6,8 @@
 //! record of the restore until that run has seen the group healthy.
 
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorumlog_config::BrokerRole;
 
 use super::catalog::{self, Backup};
@@ -419,9 +418,7 @@ fn clear_hosts(group: usize, survey: &mut Survey, backup: &Backup) -> Vec<Step> 
             steps.push(Step::new(group, node.clone(), action));
         }
     }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now = DateTime::from_timestamp_millis(now.unwrap_or_default().as_millis() as i64);
-    let time = now.unwrap_or_default().format("%Y%m%dT%H%M%SZ");
+    let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
     let aside = format!("{DATA_DIR}.before-restore-{time}");
     for node in described {
         let has_store = observed.hosts[&node.host].has(Fact::HasStore);

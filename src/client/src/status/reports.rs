@@ -17,8 +17,7 @@ pub const FIELD: &str = "report";
 
 /// The lag in seconds above which a remote replica degrades the group.
 const REMOTE_LAG_MAX: f64 = 60.0;
-/// The lag in bytes above which a remote replica is behind if its lag in time is unknown. It is not
-/// 0, because a leader of version 1.0.0-rc.1 without an HTTP port never reports a time.
+/// The lag in bytes above which a remote replica is behind if its lag in time is unknown.
 const REMOTE_LAG_BYTES_MAX: u64 = 1 << 20;
 
 /// The status that one node reports about itself. Positions are byte offsets in the log.
@@ -190,29 +189,27 @@ pub struct NodeReport {
     /// On a witness: the part of the log that it keeps.
     pub witness: Option<Tail>,
     /// The codes of the texts in `mode`, `warnings`, `not_ready`, `refuses` and `conflicts`, and of
-    /// the labels in master/slave mode. Version 1.0.0 sends only the texts.
+    /// the labels in master/slave mode.
     pub reasons: Vec<Reason>,
-    /// The `brokerName`. Version 1.0.0 does not send it.
+    /// The `brokerName`.
     pub broker_name: Option<String>,
-    /// The random id that all replicas of the log share. Version 1.0.0 does not send it.
+    /// The random id that all replicas of the log share.
     pub log_id: Option<u64>,
     /// On a data node of the main site: the group address, if it has one.
     pub group_address: Option<AddressReport>,
-    /// The effective values of the keys on which members must agree. Version 1.0.0 sends none.
+    /// The effective values of the keys on which members must agree.
     pub settings: BTreeMap<String, String>,
-    /// On a data node: the retention limits in its file. Version 1.0.0 sends none.
+    /// On a data node: the retention limits in its file.
     pub retention: Option<RetentionLimits>,
-    /// The names of the voters in the loaded file. Version 1.0.0 sends none, and cannot reload.
+    /// The names of the voters in the loaded file.
     pub configured_peers: BTreeSet<String>,
-    /// On the node that takes the scheduled backups: their state. Version 1.1.0 sends none.
+    /// On the node that takes the scheduled backups: their state.
     pub backup: Option<BackupStatus>,
-    /// On the other data nodes: the machine that takes them. Versions before 1.3.0 send none.
+    /// On the other data nodes: the machine that takes them.
     pub backup_host: Option<String>,
-    /// On a data node with a certificate: its expiry, in seconds since the Unix epoch. Version
-    /// 1.1.0 sends none.
+    /// On a data node with a certificate: its expiry, in seconds since the Unix epoch.
     pub certificate_expiry_seconds: Option<u64>,
-    /// In master/slave mode: `totalReplicas`, or 0. Versions before 1.3.0 send neither this field
-    /// nor the following ones.
+    /// In master/slave mode: `totalReplicas`, or 0.
     pub total_replicas: usize,
     /// The bytes that the node has sent to its peers and consumers in the last second.
     pub output_bytes_per_second: u64,
@@ -435,7 +432,7 @@ pub struct Replica {
     /// For a witness: the part of the log that it must still copy.
     pub backlog: Option<Backlog>,
     /// The highest age of the oldest entry that the member lacked in the last second, in ms. It is
-    /// absent unless the member responds. Versions before 1.3.0 send none.
+    /// absent unless the member responds.
     pub wait_ms: Option<u64>,
     /// The bytes per second that the leader has sent to the member in the last four seconds.
     pub bytes_per_second: Option<u64>,
@@ -627,10 +624,10 @@ pub struct Health {
     pub summary: String,
     /// The recommended actions, or an empty string if no action is needed.
     pub advice: String,
-    /// The clauses of `summary`. Version 1.0.0 sends none.
+    /// The clauses of `summary`.
     #[serde(default)]
     pub reasons: Vec<Reason>,
-    /// The parts of `advice`. Version 1.0.0 sends none.
+    /// The parts of `advice`.
     #[serde(default)]
     pub actions: Vec<Reason>,
 }
@@ -762,7 +759,12 @@ pub fn reports(members: &[Member]) -> impl Iterator<Item = &NodeReport> {
 /// Returns the leader with the highest term. A partitioned former leader may still report itself as
 /// the leader.
 pub fn leader(members: &[Member]) -> Option<&NodeReport> {
-    reports(members)
+    leader_among(reports(members))
+}
+
+/// Like [`leader`], for any reports.
+pub fn leader_among<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<&'a NodeReport> {
+    reports
         .filter(|report| report.leads())
         .max_by_key(|report| report.term)
 }

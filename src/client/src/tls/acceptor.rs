@@ -1,12 +1,12 @@
 //! The server side of TLS on the client ports and the HTTP port.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::RwLock;
 use quorumlog_config::{SecurityConfig, ServerTlsConfig, TlsMode};
+use quorumlog_runtime::crc::crc32c_append;
 use quorumlog_runtime::env::PeerStream;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -174,11 +174,11 @@ impl Acceptor {
     /// Uses the certificate files for new connections whenever they change. Invalid files leave
     /// the previous certificate in use, because a renewal replaces two files one after the other.
     /// A valid certificate also stays in use while its successor is not valid.
-    pub async fn reload(self: Arc<Self>) -> Infallible {
+    pub async fn reload(self: Arc<Self>) -> ! {
         let has_files =
             self.settings.identity.is_some() || self.settings.client_authorities.is_some();
         if !has_files || self.settings.mode == TlsMode::Disabled {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         let mut seen = Seen::default();
         loop {
@@ -195,7 +195,7 @@ impl Acceptor {
         let paths = identity.flat_map(|files| [&files.certificate, &files.key]);
         let paths = paths.chain(&self.settings.client_authorities);
         let contents = paths.map(|path| files::read(path).unwrap_or_default());
-        let checksum = contents.fold(0, |sum, bytes| crc32c::crc32c_append(sum, &bytes));
+        let checksum = contents.fold(0, |sum, bytes| crc32c_append(sum, &bytes));
         if seen.checksum.replace(checksum) != Some(checksum) {
             seen.waiting = load(&self.settings)
                 .inspect_err(|error| {

@@ -145,7 +145,7 @@ impl KnownKeys {
     fn check(&self, key: &CertificateDer<'_>) -> Result<(), Error> {
         let is_known = self.keys.iter().any(|known| known.as_ref() == key.as_ref());
         let unknown = || Error::General("the other end has a different cluster secret".into());
-        is_known.then_some(()).ok_or_else(unknown)
+        is_known.ok_or_else(unknown)
     }
 }
 

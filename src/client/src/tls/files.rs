@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use pkcs8::der::{Decode, Encode};
-use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
+use pkcs8::{EncryptedPrivateKeyInfoRef, SecretDocument};
 use quorumlog_config::IdentityFiles;
 use rustls::RootCertStore;
 use rustls::crypto::ring::sign::any_supported_type;
@@ -86,7 +86,7 @@ pub(super) fn identity(
         let text = str::from_utf8(&pem).ok()?;
         let block = text.get(text.find("-----BEGIN ENCRYPTED")?..text.find(END)? + END.len())?;
         let (_, document) = SecretDocument::from_pem(block).ok()?;
-        let encrypted = EncryptedPrivateKeyInfo::try_from(document.as_bytes()).ok()?;
+        let encrypted = EncryptedPrivateKeyInfoRef::try_from(document.as_bytes()).ok()?;
         let key = encrypted
             .decrypt(files.key_password.as_ref()?.expose())
             .ok()?;
@@ -113,7 +113,12 @@ pub(super) fn certified(
     let own = chain
         .first()
         .and_then(|der| x509_cert::Certificate::from_der(der).ok());
-    let certified = own.and_then(|own| own.tbs_certificate.subject_public_key_info.to_der().ok());
+    let certified = own.and_then(|own| {
+        own.tbs_certificate()
+            .subject_public_key_info()
+            .to_der()
+            .ok()
+    });
     if certified.as_deref() != signer.public_key().as_deref() {
         return Err(TlsError::settings(
             "the key does not belong to the first certificate",
@@ -143,7 +148,7 @@ impl Validity {
             .iter()
             .filter_map(|der| x509_cert::Certificate::from_der(der).ok());
         let periods = parsed.map(|certificate| {
-            let period = certificate.tbs_certificate.validity;
+            let period = certificate.tbs_certificate().validity();
             Validity {
                 start: UNIX_EPOCH + period.not_before.to_unix_duration(),
                 end: UNIX_EPOCH + period.not_after.to_unix_duration(),

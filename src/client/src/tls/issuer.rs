@@ -170,7 +170,7 @@ pub fn parse_host(text: &str) -> Option<String> {
     if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return (!address.is_unspecified()).then(|| address.to_string());
     }
-    let name = ServerName::try_from(text.strip_prefix("*.").unwrap_or(text));
+    let name = ServerName::try_from(text.trim_prefix("*."));
     matches!(name, Ok(ServerName::DnsName(_))).then(|| text.trim_end_matches('.').to_lowercase())
 }
 
@@ -181,7 +181,8 @@ pub fn parse_host(text: &str) -> Option<String> {
 /// Fails if the file has no valid certificate with names.
 pub fn certificate_hosts(path: &Path) -> Result<Vec<String>, TlsError> {
     let parsed = x509_cert::Certificate::from_der(&files::certificates(path)?[0]);
-    let names = parsed.and_then(|parsed| parsed.tbs_certificate.get::<SubjectAltName>());
+    let names =
+        parsed.and_then(|parsed| parsed.tbs_certificate().get_extension::<SubjectAltName>());
     let (_, names) = names
         .ok()
         .flatten()

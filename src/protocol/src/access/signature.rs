@@ -6,7 +6,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha1::Sha1;
 use smallvec::SmallVec;
 
@@ -24,7 +24,7 @@ const SOMETIMES_UNSIGNED: [&str; 2] = ["SecurityToken", "_UNIQUE_KEY_QUERY"];
 pub fn signed_values<'a>(ext: &'a Ext, omitted: &str) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let is_signed = |name: &[u8]| name != SIGNATURE.as_bytes() && name != omitted.as_bytes();
     let fields = ext.raw_fields().filter(|(name, _)| is_signed(name));
-    let mut fields: SmallVec<[_; 20]> = fields.collect();
+    let mut fields: SmallVec<_, 20> = fields.collect();
     fields.sort_by_key(|(name, _)| *name);
     fields.into_iter().map(|(_, value)| value.bytes())
 }

@@ -210,7 +210,7 @@ impl Users {
     pub fn check_name(name: &str) -> Result<(), ChangeError> {
         let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name.bytes().all(|byte| byte.is_ascii_graphic());
-        is_valid.then_some(()).ok_or(ChangeError::Name)
+        is_valid.ok_or(ChangeError::Name)
     }
 
     /// Checks the form of a user name and a password.
@@ -280,7 +280,7 @@ impl Users {
 
 fn check_password(password: &Secret) -> Result<(), ChangeError> {
     let is_valid = (1..=PASSWORD_BYTES_MAX).contains(&password.expose().len());
-    is_valid.then_some(()).ok_or(ChangeError::Password)
+    is_valid.ok_or(ChangeError::Password)
 }
 
 /// Returns a user after a change, or `None` if there is no such user afterwards.

@@ -56,7 +56,7 @@ impl GroupSettings {
 /// after the first `known`.
 pub fn group_table(all: &[GroupSettings], known: usize, most: usize) -> Vec<u8> {
     // A client restarts the listing if the version differs between two pages.
-    let version = crc32c::crc32c(&write::json(&all));
+    let version = crc_fast::crc32_iscsi(&write::json(&all));
     let page = all.iter().skip(known).take(most);
     let page = page.filter_map(|group| Some((group.group_name.as_deref()?, group)));
     write::json(&json!({

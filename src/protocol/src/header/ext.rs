@@ -16,7 +16,7 @@ pub struct Ext {
     source: Bytes,
     /// The buffer that holds the fields which had to be copied.
     owned: String,
-    fields: SmallVec<[Field; 16]>,
+    fields: SmallVec<Field, 16>,
 }
 
 /// The location of a string.

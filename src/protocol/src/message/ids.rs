@@ -37,7 +37,7 @@ pub fn parse_offset_message_id(id: &str) -> Option<(SocketAddrV4, u64)> {
         return None;
     }
     let mut bytes = [0u8; ID_BYTES];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
         *byte = hex_digit(pair[0])? << 4 | hex_digit(pair[1])?;
     }
     let [a, b, c, d, p0, p1, p2, p3, position @ ..] = bytes;
@@ -105,7 +105,7 @@ fn hex(bytes: &[u8; ID_BYTES]) -> String {
 fn digits(bytes: &[u8; ID_BYTES]) -> [u8; 2 * ID_BYTES] {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     let mut text = [0; 2 * ID_BYTES];
-    for (pair, byte) in text.chunks_exact_mut(2).zip(bytes) {
+    for (pair, byte) in text.as_chunks_mut::<2>().0.iter_mut().zip(bytes) {
         pair[0] = DIGITS[usize::from(byte >> 4)];
         pair[1] = DIGITS[usize::from(byte & 15)];
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use chrono::{DateTime, SecondsFormat};
+use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -14,11 +14,11 @@ use super::{BODY_BYTES_MAX, SYS_FLAG_COMPRESSED};
 /// Returns the JSON form of a record, without its place in the queue or in the log.
 pub fn record_json(record: &Record<'_>) -> Value {
     let (properties, hot) = (record.properties(), record.properties().hot());
-    let stored = DateTime::from_timestamp_millis(record.store_ms());
+    let stored = Timestamp::from_millisecond(record.store_ms()).ok();
     let mut json = json!({
         "topic": record.topic(),
         "queue": record.queue_id(),
-        "stored": stored.map(|time| time.to_rfc3339_opts(SecondsFormat::Millis, true)),
+        "stored": stored.map(|time| format!("{time:.3}")),
         "id": hot.unique_key,
         "tag": hot.tags,
         "key": hot.keys,

@@ -177,7 +177,7 @@ impl NewRecord<'_> {
 }
 
 /// Returns the CRC-32 (IEEE) of a body with the top bit cleared, as RocketMQ stores it.
-pub(super) fn body_crc(body: &[u8]) -> u32 {
+pub fn body_crc(body: &[u8]) -> u32 {
     crc32fast::hash(body) & 0x7fff_ffff
 }
 

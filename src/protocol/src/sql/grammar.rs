@@ -92,7 +92,7 @@ peg::parser! {
             } / expected!("a 64-bit number")
 
         rule key(key: &'static str)
-            = quiet! { word:word() {? word.eq_ignore_ascii_case(key).then_some(()).ok_or(key) } }
+            = quiet! { word:word() {? word.eq_ignore_ascii_case(key).ok_or(key) } }
             / expected!(key)
 
         rule word() -> &'input str = word:$(letter() (letter() / ['0'..='9'])*) _ { word }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorumlog_raft::Level;
 use serde::{Deserialize, Serialize};
 
@@ -50,8 +50,8 @@ quorumlog_tagged::tagged!(AuditEvent {
 
 impl fmt::Display for AuditRecord {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = DateTime::from_timestamp_millis(self.wall_ms).unwrap_or_default();
-        write!(out, "{} ", at.format("%F %TZ"))?;
+        let at = Timestamp::from_millisecond(self.wall_ms).unwrap_or_default();
+        write!(out, "{} ", at.strftime("%F %TZ"))?;
         match &self.event {
             AuditEvent::File {
                 key,

@@ -1,7 +1,9 @@
 //! Decodes and verifies entry payloads for offline log tools.
 
 use quorumlog_protocol::message::Record;
+use quorumlog_protocol::message::body_crc;
 use quorumlog_raft::NodeName;
+use quorumlog_runtime::crc::crc32c;
 
 use super::command::Command;
 use super::entry::RECORD_PREFIX_BYTES;
@@ -165,11 +167,11 @@ fn checked<'a>(payload: &'a [u8], placed: PlacedRecord<'a>) -> Result<Record<'a>
     let PlacedRecord { at, record } = placed;
     let bytes = &payload[at..at + record.len()];
     let prefix = &payload[at - RECORD_PREFIX_BYTES..at];
-    if prefix != crc32c::crc32c(bytes).to_le_bytes() {
+    if prefix != crc32c(bytes).to_le_bytes() {
         return Err(PayloadError::RecordChecksum(at));
     }
     // RocketMQ stores only the low 31 bits of the body CRC.
-    if record.body_crc() != crc32fast::hash(record.body()) & 0x7fff_ffff {
+    if record.body_crc() != body_crc(record.body()) {
         return Err(PayloadError::BodyChecksum(at));
     }
     Ok(record)

@@ -8,6 +8,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorumlog_protocol::message::NewRecord;
+use quorumlog_runtime::crc::crc32c;
 
 use super::codec;
 use super::command::{Command, CommandOutcome};
@@ -364,7 +365,7 @@ impl EntryBuilder {
         self.buffer.put_u32_le(0);
         let start = self.buffer.len();
         record.encode(&mut self.buffer);
-        let crc = crc_fast::crc32_iscsi(&self.buffer[start..]);
+        let crc = crc32c(&self.buffer[start..]);
         self.buffer[start - RECORD_PREFIX_BYTES..start].copy_from_slice(&crc.to_le_bytes());
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorumlog_raft::Position;
+use quorumlog_runtime::crc::{crc32c, crc32c_append};
 use quorumlog_runtime::env::LogFile;
 
 use super::key_item::{KeyItem, WantedKeys};
@@ -191,7 +192,7 @@ pub(crate) fn encode(segment: Position, end: Position, content: SealedContent) -
     let stored_s = keys.iter().map(|key| key.stored_s);
     bytes.put_u32_le(stored_s.clone().min().unwrap_or(u32::MAX));
     bytes.put_u32_le(stored_s.max().unwrap_or(0));
-    bytes.put_u32_le(crc32c::crc32c(&bytes));
+    bytes.put_u32_le(crc32c(&bytes));
     let rows = queues.iter().scan(0, |next, &(queue, first, ref items)| {
         let (count, place) = (items.len() as u32, *next);
         *next += count;
@@ -223,7 +224,7 @@ fn put_table(bytes: &mut Vec<u8>, values: impl Iterator<Item = impl Value>) {
 
 /// Returns a CRC that is seeded with the block's offset, so that a misplaced block fails the check.
 pub(super) fn block_crc(offset: usize, block: &[u8]) -> u32 {
-    crc32c::crc32c_append(offset as u32, block)
+    crc32c_append(offset as u32, block)
 }
 
 /// The storage that an index is read from.

@@ -5,6 +5,7 @@
 use std::ops::RangeInclusive;
 
 use quorumlog_raft::Position;
+use quorumlog_runtime::crc::crc32c;
 
 /// Mask of the topic's half of a hash. Ignoring this half searches for a key in all topics.
 const TOPIC_BITS: u64 = 0xFFFF_FFFF;
@@ -49,7 +50,7 @@ pub(crate) fn hash(topic: TopicBits, kind: KeyKind, key: &str) -> u64 {
 }
 
 fn key_hash(key: &str) -> u64 {
-    u64::from(crc32c::crc32c(key.as_bytes())) << 32
+    u64::from(crc32c(key.as_bytes())) << 32
 }
 
 /// The low half of the key hashes of one topic.
@@ -58,7 +59,7 @@ pub(crate) struct TopicBits(u64);
 
 impl TopicBits {
     pub(crate) fn of(topic: &str) -> TopicBits {
-        TopicBits(u64::from(crc32c::crc32c(topic.as_bytes())))
+        TopicBits(u64::from(crc32c(topic.as_bytes())))
     }
 }
 

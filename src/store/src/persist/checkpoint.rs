@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, Bytes};
 use quorumlog_raft::{AppliedMark, Checkpoint, Level, Position};
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::env::Files;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
@@ -68,7 +69,7 @@ fn put_tables(bytes: &mut Vec<u8>, state: &State) {
 pub(crate) fn digest(state: &State) -> u32 {
     let mut bytes = Vec::new();
     put_tables(&mut bytes, state);
-    crc32c::crc32c(&bytes)
+    crc32c(&bytes)
 }
 
 /// Encodes the checkpoint file of `state`, at the format level of that state.
@@ -86,14 +87,14 @@ pub(crate) fn encode(state: &State) -> Bytes {
     sections::put(&mut bytes, sections::WINDOW, &bounds);
     put_tables(&mut bytes, state);
     bytes.put_u16_le(sections::END);
-    bytes.put_u32_le(crc32c::crc32c(&bytes));
+    bytes.put_u32_le(crc32c(&bytes));
     bytes.into()
 }
 
 /// Adds the window's keys to a valid checkpoint file.
 pub(crate) fn with_keys(file: &[u8], slots: &[EncodedSlot]) -> Bytes {
     let mut bytes = [&file[..file.len() - size_of::<u32>()], slots.as_flattened()].concat();
-    bytes.put_u32_le(crc32c::crc32c(&bytes));
+    bytes.put_u32_le(crc32c(&bytes));
     bytes.into()
 }
 
@@ -178,9 +179,7 @@ pub(super) fn check_level(level: Level, max: Level) -> io::Result<()> {
 /// Verifies a checkpoint file, and splits it into its sections.
 fn split(bytes: &[u8]) -> io::Result<Sections<'_>> {
     let mut fields = match bytes.split_last_chunk() {
-        Some((checked, crc)) if crc32c::crc32c(checked) == u32::from_le_bytes(*crc) => {
-            Fields(checked)
-        }
+        Some((checked, crc)) if crc32c(checked) == u32::from_le_bytes(*crc) => Fields(checked),
         _ => return Err(damaged("checksum mismatch")),
     };
     let level = match (fields.array::<8>(), fields.array::<2>()) {

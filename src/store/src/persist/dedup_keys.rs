@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorumlog_raft::Position;
+use quorumlog_runtime::crc::{crc32c, crc32c_append};
 use quorumlog_runtime::env::Files;
 
 use super::files::{read_file, replace_file};
@@ -21,7 +22,7 @@ fn path(dir: &Path, end: Position) -> PathBuf {
 
 /// The checksum includes the position, so that a file is valid only under its own name.
 fn checksum(end: Position, slots: &[u8]) -> [u8; 4] {
-    crc32c::crc32c_append(crc32c::crc32c(&end.to_le_bytes()), slots).to_le_bytes()
+    crc32c_append(crc32c(&end.to_le_bytes()), slots).to_le_bytes()
 }
 
 /// Writes the keys of the segment that ends at `end`. The caller syncs the directory.

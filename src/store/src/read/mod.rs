@@ -32,6 +32,7 @@ use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::message::{self, Record};
 use quorumlog_protocol::sql::Sql;
 use quorumlog_raft::Position;
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use self::locate::Located;
@@ -397,7 +398,7 @@ fn check<'a>(bytes: &'a [u8], topic: &str, queue: i32) -> Result<&'a [u8], Strin
     let Some((prefix, record)) = bytes.split_first_chunk::<RECORD_PREFIX_BYTES>() else {
         return Err("the data is truncated".to_string());
     };
-    let (expected, found) = (u32::from_le_bytes(*prefix), crc_fast::crc32_iscsi(record));
+    let (expected, found) = (u32::from_le_bytes(*prefix), crc32c(record));
     // Fault injection: skips the check, so a damaged record is served.
     if expected != found && !sabotage::on(Sabotage::RecordUnchecked) {
         return Err(format!(

@@ -352,7 +352,7 @@ fn index_records<'a>(
     records: impl Iterator<Item = Result<PlacedRecord<'a>, EntryOpError>>,
     payload_position: Position,
     keys: &mut Keys,
-) -> Result<(SmallVec<[IndexEntry; 1]>, Option<Key>), EntryOpError> {
+) -> Result<(SmallVec<IndexEntry, 1>, Option<Key>), EntryOpError> {
     let mut items = SmallVec::new();
     let mut key = deduplicate.then(|| KeyHasher::send_to(&topic.name, topic.incarnation));
     for placed in records {

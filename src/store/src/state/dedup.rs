@@ -18,6 +18,7 @@ use std::net::Ipv4Addr;
 
 use hashbrown::HashTable;
 use quorumlog_raft::Position;
+use quorumlog_runtime::crc::crc32c;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
@@ -76,7 +77,7 @@ impl KeyHasher {
     ) -> KeyHasher {
         let sender = is_from_go_client(unique_key).then(|| sender.to_bits());
         let rest = u128::from(body_crc) << 64
-            | u128::from(crc_fast::crc32_iscsi(body)) << 32
+            | u128::from(crc32c(body)) << 32
             | u128::from(sender.unwrap_or(0));
         let parts = [self.0, xxh3_128(unique_key.as_bytes()), rest];
         KeyHasher(xxh3_128(parts.map(u128::to_le_bytes).as_flattened()))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorumlog_protocol::message::Record;
+use quorumlog_protocol::message::body_crc;
 use quorumlog_raft::StateMachine;
 
 use super::world::{Message, Node, stored, topic};
@@ -150,7 +151,7 @@ fn bodies_with_equal_crc32_are_not_duplicates() {
     let mut node = node();
     // The bodies differ by the CRC32 polynomial, so their CRCs are equal.
     let bodies = [[0; 5], [0x41, 0x06, 0x71, 0xDB, 0x01]];
-    assert_eq!(crc32fast::hash(&bodies[0]), crc32fast::hash(&bodies[1]));
+    assert_eq!(body_crc(&bodies[0]), body_crc(&bodies[1]));
     for (count, body) in bodies.iter().enumerate() {
         let message = Message {
             body: body.to_vec(),

@@ -1,6 +1,7 @@
 //! Tests of payload and outcome encoding: round trips and corrupted input.
 
 use bytes::Bytes;
+use quorumlog_runtime::crc::crc32c;
 
 use super::world::{Message, topic};
 use crate::Deduplication;
@@ -108,7 +109,7 @@ fn each_record_is_preceded_by_its_crc() {
             let placed = placed.unwrap();
             let bytes = &payload[placed.at..placed.at + placed.record.len()];
             let crc = payload[placed.at - 4..placed.at].try_into().unwrap();
-            assert_eq!(crc32c::crc32c(bytes), u32::from_le_bytes(crc));
+            assert_eq!(crc32c(bytes), u32::from_le_bytes(crc));
             seen += 1;
         }
     }

@@ -17,7 +17,7 @@ pub(super) async fn until_agreed(apart: &Pair, cluster: &Cluster, fronts: usize)
         let ours = route_at(built_in, TOPIC).await.unwrap_or_default();
         let theirs = route_at(apart.name_server, TOPIC).await.unwrap_or_default();
         let agree = ours == theirs && ours.broker_datas.len() == 1 + fronts;
-        agree.then_some(()).ok_or((ours, theirs))
+        agree.ok_or((ours, theirs))
     })
     .await;
 }

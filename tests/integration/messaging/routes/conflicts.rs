@@ -17,7 +17,7 @@ async fn until_health(node: SocketAddr, state: &str, text: &str) {
         let request = Frame::request(code::RUNTIME_INFO).with("report", "group");
         let health = json_of(&to, request).await["health"].take();
         let matches = health["state"] == state && health["summary"].to_string().contains(text);
-        matches.then_some(()).ok_or(health)
+        matches.ok_or(health)
     })
     .await;
 }

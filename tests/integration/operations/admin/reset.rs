@@ -166,7 +166,7 @@ impl Group {
                 self.pull(to, &retry_topic, 0, &all).await;
             }
             let missing = self.unacknowledged.clone();
-            missing.is_empty().then_some(()).ok_or(missing)
+            missing.is_empty().ok_or(missing)
         };
         retry(WITHIN, Duration::from_millis(100), round).await
     }
@@ -313,7 +313,7 @@ async fn a_reset_that_fails_still_prints_the_undo() {
     until_ok("the reset fails with an undo", async || {
         let failed = output(&cluster, "group reset g --to latest -y");
         let has_undo = failed.stderr.contains(&expected);
-        has_undo.then_some(()).ok_or(failed)
+        has_undo.ok_or(failed)
     })
     .await;
 }

@@ -88,7 +88,7 @@ async fn finalize_returns(node: &Connection, expected: i32, text: &str) {
         let response = response.map_err(|error| error.to_string())?;
         assert!(response.code != 0 || expected == 0, "the level has risen");
         let holds = response.code == expected && response.remark_text().contains(text);
-        holds.then_some(()).ok_or(format!("{response:?}"))
+        holds.ok_or(format!("{response:?}"))
     })
     .await;
 }

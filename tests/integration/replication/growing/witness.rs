@@ -29,7 +29,7 @@ async fn until_healthy(brokers: &Pair, at: usize, witnesses: usize) {
         let holds = group.health.state == State::Healthy
             && (group.members.len(), tails) == (3, witnesses)
             && group.reports().all(|node| node.ready && !node.needs_resync);
-        holds.then_some(()).ok_or(group.health.to_string())
+        holds.ok_or(group.health.to_string())
     })
     .await;
 }

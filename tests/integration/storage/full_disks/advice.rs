@@ -39,7 +39,7 @@ impl Full {
         until_ok(advice, async || {
             let reply = self.to.request(send_request(&probe())).await.unwrap();
             let is_advised = reply.code == 14 && reply.remark_text().contains(advice);
-            is_advised.then_some(()).ok_or(reply.remark)
+            is_advised.ok_or(reply.remark)
         })
         .await;
         until("status has the advice", async || {

@@ -76,7 +76,7 @@ async fn assert_freed(case: Case) {
         let response = to
             .call(Frame::request(request::DELETE_EXPIRED_COMMITLOG))
             .await;
-        (!oldest.exists()).then_some(()).ok_or(response)
+        (!oldest.exists()).ok_or(response)
     })
     .await;
     put(&to, &probe()).await;

@@ -220,7 +220,7 @@ impl Client {
 
     /// Sends to `queue` without retries, and resets the client after each failure.
     pub async fn produce_to(self: Arc<Self>, queue: Queue) {
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             let key = format!("q{}-{number}", queue.id);
             let sent = self.attempt(Stream::Producer, &key, &queue, TIMEOUT).await;
             if sent.place.is_none() {
@@ -234,7 +234,7 @@ impl Client {
     /// Sends to all writable queues in turn.
     pub async fn produce(self: Arc<Self>) {
         let mut turn = 0;
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             let begun = Instant::now();
             if !self.send(&format!("p-{number}"), &mut turn).await {
                 self.ledger.lock().failed_sends.push(begun);

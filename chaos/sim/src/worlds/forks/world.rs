@@ -52,7 +52,7 @@ struct World {
 
 /// Sends messages of equal length through one node, so that both branches have equal positions.
 async fn produce(interface: Interface, machine: Machine, acknowledged: Rc<Cell<u64>>) {
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         sleep(Duration::from_millis(100)).await;
         let Ok(connection) = connect(&interface, address(machine)).await else {
             continue;

@@ -58,7 +58,7 @@ struct World {
 
 /// Sends messages through one node. The clients reach both sites at all times.
 async fn produce(interface: Interface, machine: Machine, acknowledged: Rc<Cell<u64>>) {
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         sleep(Duration::from_millis(200)).await;
         let Ok(connection) = connect(&interface, address(machine)).await else {
             continue;

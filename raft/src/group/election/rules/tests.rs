@@ -17,7 +17,7 @@ fn facts(words: &str) -> Facts {
     let second = intact(None, id(4, if has("needed") { 15 } else { 20 }));
     let mut third = intact(None, id(4, if has("ahead") { 21 } else { 20 })).unwrap();
     third.contacts.reached_voters = if has("cut-off") { 0b100 } else { 0b110 };
-    let peers = BTreeMap::from([(2, second), (3, Some(third).filter(|_| !has("silent")))]);
+    let peers = BTreeMap::from([(2, second), (3, (!has("silent")).then_some(third))]);
     Facts {
         view: View {
             term: 4,

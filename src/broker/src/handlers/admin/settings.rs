@@ -8,6 +8,7 @@ use quorumlog_config::{PREFERRED_LEADER, node_id};
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
 use quorumlog_raft::{NodeId, NodeName, WriteKind};
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_store::Command;
 use serde_json::json;
 
@@ -73,7 +74,7 @@ fn config(node: &Admin, request: &Request) -> Result<Reply, Failure> {
         values.insert("brokerId".into(), "0".into());
     }
     let text = as_properties(&values);
-    let counter = crc32c::crc32c(text.as_bytes());
+    let counter = crc32c(text.as_bytes());
     let version = json!({"counter": counter, "stateVersion": 0, "timestamp": node.boot_ms});
     let mut reply = Reply::new(response::SUCCESS).with("version", version);
     if request.frame().header.ext.text(OVERRIDDEN).is_some() {

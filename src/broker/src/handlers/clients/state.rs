@@ -41,7 +41,7 @@ impl Clients {
     pub fn hide_members(&self, connection: u64, group: &str) -> impl Drop + use<'_> {
         let key = (connection, group.to_string());
         self.hidden.lock().insert(key.clone());
-        scopeguard::guard(key, |key| _ = self.hidden.lock().remove(&key))
+        std::mem::DropGuard::new(key, |key| _ = self.hidden.lock().remove(&key))
     }
 
     /// Returns the registry for queries. Only this feature can change it.

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
 use parking_lot::{Mutex, RwLock};
 use quorumlog_api::{Caller, Cause, Failure, REPLY_WITHIN};
 use quorumlog_config::Config;
@@ -170,6 +173,12 @@ impl Context {
     /// Returns this machine's system time in ms since the Unix epoch, for display only.
     pub(crate) fn system_time_ms(&self) -> i64 {
         self.routing.group.env().clock.wall_ms()
+    }
+
+    /// Returns the system time in this machine's time zone.
+    pub(crate) fn local_time(&self) -> DateTime {
+        let now = Timestamp::from_millisecond(self.system_time_ms()).unwrap_or_default();
+        TimeZone::system().to_datetime(now)
     }
 
     /// Runs `work` on a blocking thread. Returns [`Failure::Busy`] if the task panics or is

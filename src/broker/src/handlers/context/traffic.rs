@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
+use jiff::civil::Date;
 use parking_lot::{Mutex, MutexGuard};
 use quorumlog_store::Store;
 use quorumlog_store::state::counts::Count;
@@ -78,8 +79,8 @@ struct History([VecDeque<(Instant, Arc<Sample>)>; KEPT.len()]);
 /// The message totals at the start of a local calendar day.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct DayStart {
-    /// The number of the local day; 0 before the first sample.
-    day: i32,
+    /// The local day, or `None` before the first sample.
+    day: Option<Date>,
     pub stored: u64,
     pub served: u64,
 }
@@ -256,7 +257,7 @@ impl Traffic {
     }
 
     /// Samples the traffic counters, and drops the counters of deleted groups and topics.
-    pub(crate) fn sample(&self, store: &Store, number: u64, day: i32) {
+    pub(crate) fn sample(&self, store: &Store, number: u64, day: Date) {
         let exists = |(group, topic): &Consumed| {
             store.group(group).is_some() && store.topic(topic).is_some()
         };
@@ -276,12 +277,12 @@ impl Traffic {
             sent_back: Vec::from_iter(lock(&self.sent_back).clone()),
         };
         let now = DayStart {
-            day,
+            day: Some(day),
             stored: sample.stored.messages,
             served: sample.served.messages,
         };
         match &mut *lock(&self.day_starts) {
-            [_, today] if today.day == 0 => today.day = now.day,
+            [_, today] if today.day.is_none() => today.day = now.day,
             [yesterday, today] if today.day != now.day => {
                 *yesterday = std::mem::replace(today, now)
             }

@@ -148,7 +148,6 @@ fn check_warm(server: &impl NameServer) -> Result<(), Failure> {
     let why = "this name server has just started, and brokers are still registering";
     server
         .is_warm()
-        .then_some(())
         .ok_or_else(|| Failure::NoQuorum(why.to_string()))
 }
 

@@ -2,7 +2,6 @@
 //!
 //! Nothing here depends on a transport.
 
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -144,7 +143,7 @@ impl NameServer for Standalone {
 }
 
 /// Removes the brokers that have stopped registering. Runs until it is cancelled.
-pub(crate) async fn expire_brokers(server: &impl NameServer) -> Infallible {
+pub(crate) async fn expire_brokers(server: &impl NameServer) -> ! {
     loop {
         sleep(EXPIRY_INTERVAL).await;
         server.registry().expire(Instant::now());

@@ -8,7 +8,6 @@
 
 use std::sync::atomic::Ordering;
 
-use chrono::{Local, TimeZone, Timelike};
 use quorumlog_api::{Cause, Failure, REPLY_WITHIN};
 use quorumlog_client::status::DeletionEffect;
 use quorumlog_config::RetentionConfig;
@@ -158,14 +157,13 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     let CommonLimits { keys, unreported } = &node.voter_limits.common(node);
     let (ends, end) = node.store.segment_ends();
     let forced = forced(keys, disk_percent, &ends, end);
-    let now = Local.timestamp_millis_opt(node.system_time_ms()).earliest();
+    let hour = node.local_time().hour().unsigned_abs().into();
     let is_requested = node.expiry_requested.swap(false, Ordering::Relaxed);
-    let wanted =
-        if is_requested || deletes_expired(keys, disk_percent, now.map_or(0, |now| now.hour())) {
-            forced.max(expired(node, keys).await?)
-        } else {
-            forced
-        };
+    let wanted = if is_requested || deletes_expired(keys, disk_percent, hour) {
+        forced.max(expired(node, keys).await?)
+    } else {
+        forced
+    };
     let before = node.store.trimmed();
     let mut target = Target::sparing_unread(node, keys, wanted).await?;
     if target.position < wanted {

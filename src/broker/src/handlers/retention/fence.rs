@@ -74,7 +74,7 @@ impl Fence {
     }
 
     fn on_drop(&self, end: fn(&mut Counts)) -> Guard {
-        Box::new(scopeguard::guard(self.0.clone(), move |counts| {
+        Box::new(std::mem::DropGuard::new(self.0.clone(), move |counts| {
             end(&mut counts.lock());
         }))
     }

@@ -285,7 +285,7 @@ fn writes(members: &[Member], leader: Option<&NodeReport>) -> Writes {
         .filter(|voter| voter.report.is_some())
         .count();
     let voters = voters.count();
-    let needed = voters / 2 + 1;
+    let needed = quorumlog_raft::majority(voters);
     let refusal = leader.and_then(|leader| Some(leader.reason(leader.refuses.as_ref()?)));
     match (leader, refusal) {
         (Some(leader), None) => accepted_writes(leader, members),

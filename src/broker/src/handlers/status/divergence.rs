@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorumlog_raft::{Branch, Fork, NodeName, Role};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::{sleep, timeout};
@@ -43,11 +43,11 @@ fn describe(branch: &Branch) -> String {
     let Some(log) = branch.log else {
         return format!("a log without an id ({size})");
     };
-    let created = DateTime::from_timestamp_millis(log.wall_ms).unwrap_or_default();
+    let created = Timestamp::from_millisecond(log.wall_ms).unwrap_or_default();
     format!(
         "the log {:016x} (created {}, {size})",
         log.id,
-        created.format("%F %TZ")
+        created.strftime("%F %TZ")
     )
 }
 

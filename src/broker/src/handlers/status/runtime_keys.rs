@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{Datelike, Local, TimeZone};
 use quorumlog_config::live::{Values, values};
 use quorumlog_protocol::frame::VERSION;
 use quorumlog_protocol::names::TIMER_TOPIC;
@@ -49,14 +48,10 @@ const LATENCY_BUCKETS: [(&str, u64); 13] = [
 
 /// Samples the traffic counters periodically, for computing rates. Never returns.
 pub(crate) async fn run(node: Arc<Reporting>) {
-    for number in 1.. {
+    for number in 1..u64::MAX {
         sleep(SAMPLE_EVERY).await;
-        let now = Local.timestamp_millis_opt(node.system_time_ms()).earliest();
-        node.traffic.sample(
-            &node.store,
-            number,
-            now.map_or(0, |now| now.num_days_from_ce()),
-        );
+        node.traffic
+            .sample(&node.store, number, node.local_time().date());
         if (number * SAMPLE_EVERY.as_secs()).is_multiple_of(60) {
             node.routing.stats.send_times.end_minute();
         }

@@ -210,7 +210,7 @@ impl Routing {
             let left = deadline.duration_since(Instant::now());
             let behind = || Failure::Busy("this node has not caught up with the leader".into());
             let is_applied = self.group.wait_applied(applied, left).await;
-            is_applied.then_some(()).ok_or_else(behind)
+            is_applied.ok_or_else(behind)
         };
         let begun = Instant::now();
         let late = || Failure::Busy("the read timed out while it waited for a commit".into());

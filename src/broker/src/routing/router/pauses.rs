@@ -5,7 +5,6 @@
 //! timer ticks only while the runtime runs and reads its sockets, so a pause is a gap in the ticks.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -26,7 +25,7 @@ pub(crate) struct Pauses(Mutex<VecDeque<Instant>>);
 
 impl Pauses {
     /// Records the ticks. No pause is detected before this starts.
-    pub async fn watch(&self) -> Infallible {
+    pub async fn watch(&self) -> ! {
         loop {
             self.tick();
             sleep(TICK).await;

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use chrono::{DateTime, NaiveDateTime};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
+use jiff::Timestamp;
 use quorumlog_api::{
     Caller, Cause, ClientChannel, ClientRequest, Failure, Listener, Login, Outcome, RequestKind,
     Responder, Sdk, ServerCommand,
@@ -298,9 +298,9 @@ fn credentials(authorization: &str) -> (&str, &str) {
 /// Returns whether the signed text is a date near `now_ms`. Without this check, the signature of
 /// any remoting request would also be valid here.
 fn is_recent(date: &str, now_ms: i64) -> bool {
-    let compact = NaiveDateTime::parse_from_str(date, "%Y%m%dT%H%M%SZ").map(|time| time.and_utc());
-    let parsed = compact.or_else(|_| DateTime::parse_from_rfc3339(date).map(|time| time.to_utc()));
-    parsed.is_ok_and(|time| time.timestamp_millis().abs_diff(now_ms) <= DATE_SKEW_MAX_MS)
+    // This accepts both forms of ISO 8601, which the clients use: with separators, and without.
+    date.parse::<Timestamp>()
+        .is_ok_and(|time| time.as_millisecond().abs_diff(now_ms) <= DATE_SKEW_MAX_MS)
 }
 
 struct CallResponder {

@@ -329,7 +329,7 @@ pub(super) fn set_plain_body(message: &mut Message, plain: Option<Bytes>) {
 fn digest(body: Option<&Bytes>) -> grpc::Digest {
     grpc::Digest {
         r#type: grpc::DigestType::Md5.into(),
-        checksum: format!("{:X}", body.map(Md5::digest).unwrap_or_default()),
+        checksum: hex::encode_upper(body.map(Md5::digest).unwrap_or_default()),
     }
 }
 

@@ -6,7 +6,6 @@
 mod http2;
 mod stream;
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +81,7 @@ impl Port {
 }
 
 /// Keeps `is_open` up to date. Never returns.
-async fn track_usefulness(node: &Node, is_open: &watch::Sender<bool>) -> Infallible {
+async fn track_usefulness(node: &Node, is_open: &watch::Sender<bool>) -> ! {
     let (routing, mut view) = (&node.routing, node.routing.group.view());
     let (mut had_leader, mut was_connected) = (Instant::now(), Instant::now());
     let mut drained_since = None;

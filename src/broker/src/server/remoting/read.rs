@@ -241,7 +241,7 @@ fn read_limit(announced: usize, received: usize) -> usize {
 }
 
 /// Drops the turn at its end. Never returns.
-async fn expire(turn: &mut Option<(LargeFramePermit, Instant)>) -> std::convert::Infallible {
+async fn expire(turn: &mut Option<(LargeFramePermit, Instant)>) -> ! {
     if let Some((_, end)) = turn {
         sleep_until(*end).await;
         *turn = None;

@@ -17,7 +17,6 @@ mod tables;
 mod tracking;
 mod trend;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
@@ -148,7 +147,7 @@ async fn serve_http(
 ) {
     let answer = service_fn(|request: hyper::Request<_>| {
         let site = site.clone();
-        async move { Ok::<_, Infallible>(site.answer(request.map(drop), visitor, slot).await) }
+        async move { Ok::<_, !>(site.answer(request.map(drop), visitor, slot).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

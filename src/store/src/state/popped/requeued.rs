@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_runtime::crc::crc32c;
 use serde::{Deserialize, Serialize};
 
 use crate::format::codec;
@@ -49,7 +50,7 @@ impl Requeued {
 }
 
 fn hash(group: &str, topic: &str, queue: i32, offset: i64) -> u32 {
-    crc32c::crc32c(&codec::encode(&(group, topic, queue, offset)))
+    crc32c(&codec::encode(&(group, topic, queue, offset)))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorumlog_raft::{Level, StateMachine};
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::env::{Env, WriterMode};
 
 use crate::format::rejection::Rejection;
@@ -93,7 +94,7 @@ fn an_intact_checkpoint_of_another_format_is_not_treated_as_damage() {
     ] {
         let mut bytes = whole[..whole.len() - 4].to_vec();
         bytes.splice(range, replacement);
-        let crc = crc32c::crc32c(&bytes);
+        let crc = crc32c(&bytes);
         bytes.extend(crc.to_le_bytes());
         node.files.put(&path, bytes.clone());
         assert_eq!(open_error(&node), Some(expected));

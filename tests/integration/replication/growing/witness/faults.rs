@@ -173,7 +173,7 @@ async fn fail_over_one_of_two_groups(lines: &str) {
                 routed.len() == expected.len() && routed.all(|node| expected.contains(node))
             });
             let holds = is_exact && route.has_master(name);
-            holds.then_some(()).ok_or(route)
+            holds.ok_or(route)
         })
         .await;
         let group = group_report_of(&brokers.connect(witness).await).await;

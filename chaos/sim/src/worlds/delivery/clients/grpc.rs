@@ -40,7 +40,7 @@ pub(super) async fn start(client: &mut Client, plan: &Plan) {
     ));
     let mut client = client.fork();
     spawn_local(async move {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             consume(Channel::new(client.fork(), format!("consumer-{number}"))).await;
         }
     });

@@ -117,7 +117,7 @@ pub(super) struct Topic {
 }
 
 fn require(condition: bool, obstacle: Obstacle) -> Result<(), Obstacle> {
-    condition.then_some(()).ok_or(obstacle)
+    condition.ok_or(obstacle)
 }
 
 /// Checks the report of a client of the broker group `broker_name`.

@@ -4,7 +4,6 @@
 //! are therefore copied out and counted as they arrive, even while the call is not reading. The
 //! flow control window opens only when the call reads.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
@@ -75,7 +74,7 @@ impl Inbox {
 struct Filling(Weak<Mutex<Inbox>>);
 
 impl Filling {
-    fn poll(&self, task: &mut Context<'_>) -> Poll<Infallible> {
+    fn poll(&self, task: &mut Context<'_>) -> Poll<!> {
         if let Some(inbox) = self.0.upgrade() {
             inbox.lock().fill(task);
         }
