@@ -18,7 +18,7 @@ use crate::history;
 use crate::log::{base_name, is_rehearsal, supersedes};
 use crate::types::{EntryId, Term};
 
-/// The end of a log. Its JSON form is stored with backups, and version 1.2.0 reads the public fields.
+/// The end of a log. Its JSON form is stored with backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnd {
     /// The name of the group, with its generation.

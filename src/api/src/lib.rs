@@ -22,6 +22,7 @@ mod reason;
 pub mod reasons;
 mod request;
 mod response;
+pub mod version;
 
 pub use caller::{Caller, Language, Listener, Login, Owner, Principal, Sdk};
 pub use channel::next_id;

@@ -38,7 +38,7 @@ macro_rules! reasons {
 }
 
 reasons! {
-    // A text from an older node, or an error message.
+    // A text without a code of its own, such as an error message.
     other(detail) = "{detail}";
 
     // The writes of a group.
@@ -227,9 +227,6 @@ reasons! {
     log_held(groups) =
         "the log cannot shrink, because retention keeps the unread messages of {groups}. Start \
          the consumers, or sends will be refused (docs/reference/retention.md#protected-groups)";
-    protection_unsupported(older) =
-        "no consumer group is protected, because a leader of an older version would delete unread \
-         messages. Upgrade and start {older} (docs/reference/retention.md#protected-groups)";
     protection_broadcasts(groups) =
         "keep.unread does not protect the broadcasting consumers of {groups}. Set \
          consumeBroadcastEnable=false, or remove keep.unread";
@@ -341,6 +338,12 @@ reasons! {
          (docs/guides/monitoring.md#differing-settings).";
     settings_agree() = "the settings of all nodes agree";
     settings_unknown(nodes) = "the settings of {nodes} are unknown";
+
+    // Versions.
+    version_too_old(node, version) = "{node} runs version {version}, which is too old";
+    upgrade_in_steps(oldest) =
+        "A rolling upgrade starts from {oldest}. Bring all nodes to {oldest} first, or stop the \
+         whole group and upgrade all nodes (docs/guides/upgrades.md).";
 }
 
 #[cfg(test)]

@@ -355,7 +355,6 @@ fn fetch_group_report(
     }
     match best_informed(nodes) {
         Some((address, _)) => client::group_report(&connector(TIMEOUT), address)
-            .map(with_newer_findings)
             .map_err(|error| unknown(format!("{error}. Run the command again"))),
         None if group.name.is_empty() => Err((
             Some(State::Unavailable),
@@ -364,24 +363,6 @@ fn fetch_group_report(
         // The group is registered, so it may work although this machine cannot reach it.
         None => Err(unknown(NO_RESPONSE.to_string())),
     }
-}
-
-/// Replaces the report of a node of version 1.0.0, which drops the findings that it does not know.
-/// Without a newer node that follows the same leader, notes that the settings are unknown.
-fn with_newer_findings(mut report: GroupReport) -> GroupReport {
-    if !report.health.reasons.is_empty() || report.members.len() < 2 {
-        return report;
-    }
-    let version = report.own().map(|own| &own.version);
-    let newer = report
-        .reports()
-        .filter(|node| Some(&node.version) != version && !node.is_remote)
-        .flat_map(|node| client::group_report(&connector(TIMEOUT), &node.address))
-        .find(|other| !other.health.reasons.is_empty() && other.leader == report.leader);
-    newer.unwrap_or_else(|| {
-        report.notes.push(Comparison::of(&report.members).summary());
-        report
-    })
 }
 
 /// Returns the sorted addresses that appear in the nodes' reports but have not been queried.

@@ -47,10 +47,6 @@ pub(super) fn check(
         let text = "has no effect without flushDiskType=ASYNC_FLUSH";
         warnings.push(source.warn("flushIntervalCommitLog", text));
     }
-    if source.flag("learnPeerAddresses")? {
-        let text = "has no effect: a node dials only the addresses of its configuration";
-        warnings.push(source.warn("learnPeerAddresses", text));
-    }
     write_fronts(source, shape, warnings)
 }
 

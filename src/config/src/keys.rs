@@ -184,8 +184,6 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("peerWhitelist", Voters, NETWORKS, Unset,
             "Further addresses of brokers. Without a cluster secret, they may connect to the peer \
              port, join as slaves, and register with `quorumlog namesrv`."),
-        key("learnPeerAddresses", Local, Flag, Fixed("false"),
-            "Withdrawn, and has no effect. A node dials only the addresses of its configuration."),
         key("proxyProtocolFrom", Site, NETWORKS, Unset,
             "[Load balancers](../guides/deployment.md#load-balancers) whose PROXY protocol header \
              is trusted."),

@@ -42,8 +42,7 @@ pub enum MoveError {
     #[error("{0} is a RocketMQ group. Create the accounts there, and pass --no-accounts")]
     ForeignAccounts(String),
     #[error(
-        "cannot list the accounts of {0}. That needs a Super user, and version 1.1.0 for --config. \
-         --no-accounts skips the accounts"
+        "cannot list the accounts of {0}. That needs a Super user. --no-accounts skips the accounts"
     )]
     HiddenAccounts(Box<MoveError>),
     #[error(

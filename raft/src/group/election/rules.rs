@@ -19,8 +19,8 @@ const TIMER_LEASES_MAX: u32 = 4;
 const UNRESPONSIVE_LEASES: u32 = 4;
 /// Number of leases for which a witness does not campaign after it has resigned.
 const PAUSED_LEASES: u32 = 8;
-/// The same pause for a slow leader. It has only one attempt, and followers before 1.3.0 do not
-/// campaign until its queued entries have arrived.
+/// The same pause for a slow leader. It has only one attempt, and its slow links delay the
+/// election.
 pub(super) const GIVING_WAY_LEASES: u32 = 16;
 /// The time for which a data voter has the mark of `slow_leader` after it has resigned.
 pub(super) const MARKED_FOR: Duration = Duration::from_secs(30 * 60);

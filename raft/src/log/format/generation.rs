@@ -5,7 +5,7 @@
 //! Entries are tagged with the base name, so the log does not have to be rewritten.
 //!
 //! A rehearsal appends `.recovered-rehearsal-` and its time instead. That suffix is no generation,
-//! so the name neither supersedes another name nor is superseded, also for nodes of 1.0.0-rc.1.
+//! so the name neither supersedes another name nor is superseded.
 
 const SEPARATOR: &str = ".recovered-";
 const REHEARSAL: &str = ".recovered-rehearsal-";
@@ -61,7 +61,6 @@ mod tests {
         for name in [next_name(&rehearsal, 80), rehearsal] {
             assert!(is_rehearsal(&name));
             assert_eq!(base_name(&name), "g");
-            // 1.0.0-rc.1 takes the base name from `split`, and so sees another group.
             assert_eq!(split(&name), (name.as_str(), 0));
             for other in ["g", "g.recovered-5", "g.recovered-99"] {
                 assert!(!supersedes(&name, other) && !supersedes(other, &name));

@@ -52,8 +52,6 @@ pub(crate) const FORMAT_VERSION: u16 = 1;
 /// and a node ignores a second process with the id of a connected peer.
 pub(crate) const FENCING_CALLER: NodeId = 0;
 const MAGIC: [u8; 8] = *b"qlograft";
-/// The magic number of all builds before the first release. They count as version 0.
-const UNRELEASED_MAGIC: [u8; 8] = *b"qlogpeer";
 const MAX_REASON_BYTES: usize = 512;
 
 /// This node's identity and parameters for the handshake.
@@ -296,9 +294,6 @@ pub(crate) fn read_history(payload: &[u8]) -> Option<Summary> {
 fn read_hello(frame: &Frame) -> Result<Greeting, HandshakeError> {
     let payload: &Bytes = &frame.payload;
     let foreign = || HandshakeError::Foreign(FirstBytes::of(payload));
-    if frame.kind == Kind::Hello && payload.starts_with(&UNRELEASED_MAGIC) {
-        return Ok(Greeting::OtherVersion(0));
-    }
     if frame.kind != Kind::Hello || payload.len() < 10 || payload[..8] != MAGIC {
         return Err(foreign());
     }

@@ -251,20 +251,11 @@ pub(super) fn table(backlog: &[Backlog]) -> String {
 struct Conclusion<'a, T> {
     #[serde(flatten)]
     command: T,
-    backlog: Vec<BacklogRow<'a>>,
+    backlog: &'a [Backlog],
     drained: bool,
     writable: bool,
     last_message: Option<&'a str>,
     invisible_groups: &'a [String],
-}
-
-/// One reason to wait.
-#[derive(Serialize)]
-struct BacklogRow<'a> {
-    #[serde(flatten)]
-    backlog: &'a Backlog,
-    /// The same as `name`. Version 1.0.0 has used both names.
-    topic: Option<&'a str>,
 }
 
 /// Prints the result of a wait for the group `name`, and fails unless it is safe to stop.
@@ -276,13 +267,9 @@ pub(super) fn conclude(
 ) -> Result<(), CliError> {
     let is_safe = verdict.backlog.is_empty();
     let last = output::time(verdict.last_message_ms);
-    let rows = verdict.backlog.iter().map(|backlog| BacklogRow {
-        backlog,
-        topic: backlog.name.as_deref(),
-    });
     let json = Conclusion {
         command,
-        backlog: rows.collect(),
+        backlog: &verdict.backlog,
         drained: is_safe,
         writable: verdict.is_writable,
         last_message: last.as_deref(),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use quorumlog_client::{Call, admin};
 use quorumlog_protocol::body::MessageQueue;
-use quorumlog_protocol::body::stats::{Progress, QueueEnds};
+use quorumlog_protocol::body::stats::QueueEnds;
 use serde::Serialize;
 use serde_json::json;
 
@@ -247,32 +247,9 @@ impl Reset<'_> {
         let rows = self.by_queue_id(rows, settings.read_queue_nums as usize)?;
         let offsets = rows
             .iter()
-            .map(|(queue, progress)| self.first_unacknowledged(queue, progress));
-        let offsets = offsets.collect::<Result<_, _>>()?;
+            .map(|(_, progress)| progress.unacked_offset.unwrap_or(progress.consumer_offset))
+            .collect();
         Ok(Some(Position { offsets, lag }))
-    }
-
-    /// Returns the offset of a queue's first unacknowledged message, or 0 if that is unknown.
-    fn first_unacknowledged(
-        &self,
-        queue: &MessageQueue,
-        progress: &Progress,
-    ) -> Result<i64, CliError> {
-        if let Some(offset) = progress.unacked_offset {
-            return Ok(offset);
-        }
-        // The field is absent if no message is in flight, or if the node runs 1.0.0-rc.1. Only the
-        // messages in flight of an unordered pop put the committed offset above the reported one.
-        let committed = self.broker.committed_offset(self.group, queue, progress)?;
-        if committed <= progress.consumer_offset {
-            return Ok(committed);
-        }
-        self.warn(&format!(
-            "the undo replays all of queue {}, because the node does not report the oldest message \
-             in flight. To avoid that, upgrade the nodes before a reset",
-            queue.queue_id
-        ));
-        Ok(0)
     }
 
     /// Raises each offset to the first retained message of its queue, so that retention does not

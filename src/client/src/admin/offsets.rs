@@ -27,7 +27,7 @@ pub fn progress(
 /// Requests the unread messages that retention has deleted, if the broker counts them.
 pub fn losses(group: &str, topic: Option<&str>) -> Call<Option<Vec<DeletedUnread>>> {
     let request = statistics(group, topic).with(DeletedUnread::FIELD, true);
-    // An older broker ignores the field, and returns the statistics.
+    // RocketMQ ignores the field, and returns the statistics.
     Call::new(request, |reply| Ok(reply.success()?.json().ok()))
 }
 

@@ -14,7 +14,7 @@ pub struct ProtectionReport {
     pub holding: Vec<String>,
     /// Some protected groups that permit broadcasting, whose offsets the broker does not know.
     pub broadcasting: Vec<String>,
-    /// If there are protected groups: the data nodes that would ignore them as the leader.
+    /// Always empty. The field is part of format level 1.
     pub older_nodes: Vec<String>,
 }
 
@@ -26,7 +26,7 @@ pub enum DeletionEffect {
     Awaited,
     /// Deletions have freed nothing, and the disk is above `diskSpaceCleanForciblyRatio`.
     FreesNothing,
-    /// A deletion can help, or the disk needs none. Versions before 1.2.0 always assume that.
+    /// A deletion can help, or the disk needs none.
     #[default]
     #[serde(other)]
     Frees,
@@ -41,7 +41,7 @@ pub struct RetentionLimits {
     pub bytes: Option<u64>,
     /// `cleanFileForciblyEnable`.
     pub force_enabled: bool,
-    /// `deadLetterReservedCount`. Versions before 1.2.0 keep none.
+    /// `deadLetterReservedCount`.
     #[serde(default)]
     pub dead_letters: u64,
 }
@@ -65,7 +65,7 @@ impl RetentionLimits {
         }
     }
 
-    /// Parses [`RetentionConfig::announced`]. Version 1.0.0 announces no limits.
+    /// Parses [`RetentionConfig::announced`]. A stored announcement may have no limits.
     pub fn from_announced(settings: &[(String, String)]) -> Option<RetentionLimits> {
         let value = |name: &str| Some(&settings.iter().find(|(key, _)| key == name)?.1);
         Some(RetentionLimits {

@@ -18,7 +18,7 @@ const SUMMARY_KEYS_MAX: usize = 3;
 pub struct Comparison {
     /// For each key with several values, the labels of the nodes that have each value.
     pub differences: BTreeMap<String, BTreeMap<String, Names>>,
-    /// The labels of the members that have not responded, or that run version 1.0.0.
+    /// The labels of the members that have not responded.
     pub unknown: Names,
 }
 
@@ -34,10 +34,7 @@ impl Comparison {
             }
         }
         differences.retain(|_, values| values.len() > 1);
-        let unknown = members.iter().filter(|member| {
-            let report = member.report.as_ref();
-            report.is_none_or(|report| report.settings.is_empty())
-        });
+        let unknown = members.iter().filter(|member| member.report.is_none());
         Comparison {
             differences,
             unknown: unknown.map(|member| &member.label).collect(),

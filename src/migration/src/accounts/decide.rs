@@ -39,10 +39,7 @@ pub(super) struct ClusterNames<'a> {
 pub(super) enum Obstacle {
     #[error("the user is missing or different at some members of the sources")]
     MembersDiffer,
-    #[error(
-        "the broker does not reveal the password. quorumlog does so from version 1.1.0 on, with \
-         --config FILE"
-    )]
+    #[error("the broker does not reveal the password. quorumlog does so with --config FILE")]
     HiddenPassword,
     #[error("the user has two policies of one type, and RocketMQ ignores the second")]
     RepeatedPolicy,

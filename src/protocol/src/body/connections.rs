@@ -14,7 +14,7 @@ use crate::message::tags_code;
 pub const CONFLICTING_TOPICS: &str = "conflictingTopics";
 
 /// An addition to `ConsumerConnection`, if the request names a `topic`: whether the members have
-/// different filters for that topic now. Version 1.2.0 omits it.
+/// different filters for that topic now.
 pub const IS_DISPUTED: &str = "filterDisputed";
 
 /// One connected client.

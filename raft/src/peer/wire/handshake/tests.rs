@@ -145,16 +145,6 @@ async fn another_protocol_version_is_rejected_with_a_reason_whatever_its_body() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unreleased_build_with_the_same_version_number_is_rejected() {
-    let mut payload = UNRELEASED_MAGIC.to_vec();
-    payload.put_u16_le(FORMAT_VERSION);
-    payload.extend(options().serialize(&hello()).unwrap());
-    let frame = OutFrame::new(Kind::Hello, 0, &payload, &[]).unwrap();
-    let (error, _) = welcome_bytes(&flat(&frame)).await;
-    assert!(error.to_string().contains("version 0 differs"), "{error}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn an_invalid_greeting_gets_no_response() {
     let http = b"GET / HTTP/1.1\r\nHost: broker\r\n\r\n".to_vec();
     let no_magic = flat(&OutFrame::new(Kind::Hello, 0, &[0; 40], &[]).unwrap());

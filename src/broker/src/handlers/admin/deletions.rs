@@ -1,8 +1,8 @@
 //! Admin requests that delete several topics or consumer groups, from RocketMQ 5.5.1 on.
 //!
-//! The receiving node checks all names, and then submits one ordinary deletion for each. A leader
-//! of version 1.0.0 knows only those. Apply also keeps a late pull from restoring a deleted offset
-//! only if the deletion is an operation of its own.
+//! The receiving node checks all names, and then submits one ordinary deletion for each. Apply
+//! keeps a late pull from restoring a deleted offset only if the deletion is an operation of its
+//! own.
 
 use futures_util::future::join_all;
 use quorumlog_api::{Cause, ClientRequest, Failure, Outcome};

@@ -11,13 +11,14 @@ use quorumlog_protocol::names;
 use quorumlog_protocol::names::QUEUES_MAX;
 use quorumlog_protocol::request::CreateTopic;
 use quorumlog_raft::WriteKind;
+use quorumlog_runtime::crc::crc32c;
 use quorumlog_store::format::command::merge_topic_attributes;
 use quorumlog_store::{Command, TopicConfig};
 use serde::Deserialize;
 
 use super::Admin;
+use crate::handlers::context::attributes;
 use crate::handlers::context::topic_settings::settings;
-use crate::handlers::context::{attributes, support};
 use crate::handlers::retention::deletion::delete_expired;
 use crate::routing::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
 use crate::routing::request::Request;
@@ -61,7 +62,7 @@ fn clean(_: &Admin, _: &Request) -> Result<Reply, Failure> {
 fn create(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let asked = CreateTopic::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    let topic = supported_topic(node, &asked)?;
+    let topic = requested_topic(&asked, node.store.topic(asked.topic), &node.config)?;
     #[cfg(feature = "testing")]
     if labels_topics(node) {
         return node
@@ -109,7 +110,7 @@ fn create_all(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
             multi_tag: false,
             attributes: &Vec::from_iter(attributes).join(","),
         };
-        supported_topic(node, &asked)
+        requested_topic(&asked, node.store.topic(asked.topic), &node.config)
     });
     let command = Command::PutTopics(topics.collect::<Result<_, _>>()?);
     node.creation(request, command).map(Prepared::Write)
@@ -144,7 +145,7 @@ fn all_topics(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let (known, most) = requested_page(request, "topicSeq", "maxTopicNum")?;
     let topics = node.store.topics();
     // A client restarts from the first page if the version changes between two pages.
-    let version = crc32c::crc32c(&json(&topics));
+    let version = crc32c(&json(&topics));
     let page: Vec<_> = topics.iter().skip(known).take(most).map(settings).collect();
     let body = topic_table(&page, version.into(), 0);
     let reply = Reply::new(response::SUCCESS).with("totalTopicNum", topics.len());
@@ -175,19 +176,6 @@ fn is_system_topic(topic: &str, config: &Config) -> bool {
         || topic == config.cluster
         || topic == config.broker_name
         || topic == names::reply_topic(&config.cluster)
-}
-
-/// Like [`requested_topic`], and also checks that all nodes can serve a new priority topic.
-fn supported_topic(node: &Admin, asked: &CreateTopic<'_>) -> Result<TopicConfig, Failure> {
-    let before = node.store.topic(asked.topic);
-    let was_priority = before
-        .as_ref()
-        .is_some_and(|topic| attributes::is_priority(&topic.attributes));
-    let topic = requested_topic(asked, before, &node.config)?;
-    if !was_priority && attributes::is_priority(&merge_topic_attributes("", &topic.attributes)) {
-        support::require(node, support::Capability::PriorityTopics)?;
-    }
-    Ok(topic)
 }
 
 /// Validates a request to create or update a topic, and returns the content of its command.

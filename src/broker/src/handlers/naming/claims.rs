@@ -29,7 +29,7 @@ pub(crate) struct NameClaim {
     /// The name of the Raft group. It is unique only in master/slave mode.
     group: String,
     log_id: Option<u64>,
-    /// The client addresses of the data nodes, as the log has them. Versions before 1.3.0 send none.
+    /// The client addresses of the data nodes, as the log has them.
     #[serde(default)]
     members: BTreeSet<String>,
 }

@@ -30,7 +30,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// a power failure, the machines do not start at the same moment.
 const STARTUP_WAIT: Duration = Duration::from_secs(10);
 
-/// The part of a status report that retention reads. Version 1.0.0 sends no limits.
+/// The part of a status report that retention reads.
 #[derive(Deserialize)]
 struct ReportedLimits {
     retention: Option<RetentionLimits>,

@@ -18,7 +18,6 @@ use tokio::time::timeout;
 use super::fence::deletion_in_progress;
 use super::{Retention, offsets};
 use crate::handlers::context::Proposing;
-use crate::handlers::context::support::{self, Capability};
 use crate::routing::PEER_QUERY_TIMEOUT;
 use crate::routing::write::Write;
 
@@ -29,23 +28,9 @@ const NAMED_MAX: usize = 5;
 /// A disk is tight if messages can use less than one part in this many of the size of the log.
 const TIGHT_DIVISOR: u64 = 4;
 
-/// The effect of a write on the protection of one group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Transition {
-    /// The group keeps the same topics as before, if any.
-    Unchanged,
-    /// The group keeps a topic that it did not keep before.
-    Extension,
-    /// The group keeps fewer topics than before.
-    Release,
-}
-
-fn transition(before: &BTreeSet<&str>, after: &BTreeSet<&str>) -> Transition {
-    match (after.is_subset(before), after == before) {
-        (false, _) => Transition::Extension,
-        (true, false) => Transition::Release,
-        (true, true) => Transition::Unchanged,
-    }
+/// Returns whether a group keeps fewer topics than before, and no new topic.
+fn is_release(before: &BTreeSet<&str>, after: &BTreeSet<&str>) -> bool {
+    after.is_subset(before) && after != before
 }
 
 /// Admits the `write` that replaces the settings of the group `name` with `after`, or deletes that
@@ -64,15 +49,11 @@ pub(crate) fn admit(
     let [kept, wanted] = [before.as_ref(), after]
         .map(|config| config.into_iter().flat_map(|config| config.kept_topics()))
         .map(BTreeSet::from_iter);
-    let transition = transition(&kept, &wanted);
     if !wanted.is_empty() && after.is_some_and(|config| config.broadcast_enable) {
         return Err(Cause::InvalidParameter.refusal(format!(
             "{KEEP_UNREAD} needs consumeBroadcastEnable=false, because broadcasting consumers \
              store their own offsets. Set both, or remove {KEEP_UNREAD}"
         )));
-    }
-    if transition == Transition::Extension {
-        support::require(node, Capability::KeepUnread)?;
     }
     // A queued release can turn any other write of a protected group into an extension.
     if !wanted.is_empty() {
@@ -80,7 +61,7 @@ pub(crate) fn admit(
         write.guards.push(guard.ok_or_else(deletion_in_progress)?);
     }
     // A deletion also ends the POP messages in flight, which can hold the log.
-    if transition == Transition::Release || (before.is_some() && after.is_none()) {
+    if is_release(&kept, &wanted) || (before.is_some() && after.is_none()) {
         write.kind = WriteKind::Reclaim;
     }
     node.routing.check_space(write.kind)?;
@@ -119,9 +100,6 @@ pub(super) async fn watch(node: Proposing<Retention>) {
         }
         let is_tight = is_tight(&node);
         if let Some((mut report, holders)) = find_holders(&node, is_tight).await {
-            if report.groups > 0 {
-                report.older_nodes = support::nodes_without(&node, Capability::KeepUnread);
-            }
             report.holding.truncate(NAMED_MAX);
             node.routing.backlog.set_holders(holders);
             *node.protection.write() = report;
@@ -218,15 +196,15 @@ mod tests {
     #[test]
     fn a_write_is_a_release_only_if_it_adds_no_topic() {
         for (before, after, expected) in [
-            ("", "", Transition::Unchanged),
-            ("", "a", Transition::Extension),
-            ("a b", "b c", Transition::Extension),
-            ("a b", "b a", Transition::Unchanged),
-            ("a b", "a", Transition::Release),
-            ("a", "", Transition::Release),
+            ("", "", false),
+            ("", "a", false),
+            ("a b", "b c", false),
+            ("a b", "b a", false),
+            ("a b", "a", true),
+            ("a", "", true),
         ] {
             let [kept, wanted] = [before, after].map(|list| list.split_whitespace().collect());
-            assert_eq!(transition(&kept, &wanted), expected, "{before} to {after}");
+            assert_eq!(is_release(&kept, &wanted), expected, "{before} to {after}");
         }
     }
 }

@@ -13,6 +13,7 @@ mod runtime_info;
 mod runtime_keys;
 mod slow_nodes;
 mod state;
+mod versions;
 pub(crate) mod warnings;
 pub(crate) mod witness;
 
@@ -34,5 +35,6 @@ pub(super) fn start_tasks(node: Arc<Reporting>, tasks: &Tasks) {
     let watcher = node.clone();
     let watch = async move { watcher.address_watch.run(&watcher).await };
     tasks.spawn_finite("probe the group address", watch);
+    tasks.spawn("check versions", versions::watch(node.clone()));
     tasks.spawn("sample rates", runtime_keys::run(node));
 }

@@ -448,6 +448,7 @@ pub(super) fn of_members(
     };
     address::amend(&mut report);
     settings::amend(&mut report);
+    super::versions::amend(&mut report);
     backup::amend(&mut report);
     report
 }

@@ -50,12 +50,6 @@ pub(super) fn of_retention(report: &NodeReport) -> Vec<Reason> {
         warnings.push(reasons::deletion_frees_nothing());
     }
     let protection = &report.protection;
-    // A leader of 1.1.0 reports nothing, so the followers must name it.
-    if !protection.older_nodes.is_empty() {
-        warnings.push(reasons::protection_unsupported(
-            protection.older_nodes.join(", "),
-        ));
-    }
     if report.leads() && !protection.holding.is_empty() {
         warnings.push(reasons::log_held(protection.holding.join(", ")));
     }

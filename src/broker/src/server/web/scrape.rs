@@ -493,7 +493,7 @@ fn replicas(out: &mut Series, report: &NodeReport) {
 
 fn protection(out: &mut Series, report: &NodeReport) {
     let found = &report.protection;
-    let works = found.older_nodes.is_empty() && found.broadcasting.is_empty();
+    let works = found.broadcasting.is_empty();
     out.put("quorumlog_protection_incomplete", &[], (!works).into());
     for group in found.holding.iter().filter(|_| report.leads()) {
         out.put("quorumlog_log_held", &[("consumer_group", group)], 1.0);

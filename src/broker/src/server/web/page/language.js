@@ -67,7 +67,7 @@ export function inChinese({ code, values, text }) {
   return REPORTS[code].replace(/\{(\w+)\}/g, (_, name) => render(values[name]));
 }
 
-// Translates a reason, or a text of the group report. The texts of version 1.0.0 have no codes.
+// Translates a reason, or a text of the group report.
 export function reported(value) {
   const reason = value?.code ? value : recorded.get(value);
   if (!reason) return value;

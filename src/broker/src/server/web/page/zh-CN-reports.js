@@ -103,7 +103,6 @@ export default {
   unread_deleted: "过去一小时内，保留策略删除了未读消息。网页和日志中列出了相关消费组（docs/reference/retention.md#unread-messages）",
   deletion_frees_nothing: "磁盘接近写满，但删除日志段没有释放空间。请删除数据目录的硬链接或快照（docs/reference/retention.md#deletions-that-free-nothing）",
   log_held: "日志无法缩小，因为保留策略为 {groups} 保留了未读消息。请启动消费者，否则发送将被拒绝（docs/reference/retention.md#protected-groups）",
-  protection_unsupported: "所有消费者组均未受保护，因为旧版本的 Leader 会删除未读消息。请升级并启动 {older}（docs/reference/retention.md#protected-groups）",
   filters_conflict: "{groups} 的成员使用不同的过滤条件，因此会跳过彼此的消息。请让同一消费者组的所有成员使用相同的订阅（docs/reference/protocol.md#consumer-groups）",
   protection_broadcasts: "keep.unread 不保护 {groups} 的广播消费者。请设置 consumeBroadcastEnable=false，或删除 keep.unread",
   limit_near: "{key}={limit} 已使用 {used}，达到拒绝客户端时用量的 {percent}%。请减少用量，或提高上限（docs/reference/limits.md）",
@@ -177,4 +176,6 @@ export default {
   align_settings: "请完成滚动变更，或修正配置文件并重启这些节点（docs/guides/monitoring.md#differing-settings）。",
   settings_agree: "所有节点的配置一致",
   settings_unknown: "{nodes} 的配置未知",
+  version_too_old: "{node} 运行的版本 {version} 过旧",
+  upgrade_in_steps: "滚动升级须从 {oldest} 开始。请先将所有节点升级到 {oldest}，或停止整个组后再升级所有节点（docs/guides/upgrades.md）。",
 };

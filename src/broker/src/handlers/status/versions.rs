@@ -1,0 +1,55 @@
+//! Reports the members whose version is too old to share a group with this node.
+//!
+//! The finding leaves the state of the group unchanged. The remedy is a rolling change, which waits
+//! for `healthy` after each node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumlog_api::version::{OLDEST_PEER, is_too_old};
+use quorumlog_api::{Reason, reasons};
+use quorumlog_client::status::{GroupReport, NodeReport};
+use tokio::time::sleep;
+
+use super::Reporting;
+use crate::routing::PEER_QUERY_TIMEOUT;
+
+/// The interval at which a node looks for new connections.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+fn finding(member: &NodeReport) -> Option<Reason> {
+    is_too_old(&member.version).then(|| reasons::version_too_old(&member.label, &member.version))
+}
+
+/// Adds the findings to the report of a group.
+pub(super) fn amend(group: &mut GroupReport) {
+    let findings: Vec<Reason> = group.reports().filter_map(finding).collect();
+    if !findings.is_empty() {
+        group.health.advise(reasons::upgrade_in_steps(OLDEST_PEER));
+    }
+    for finding in findings {
+        group.health.mention(finding);
+    }
+}
+
+/// Logs the finding once for each connection to a member. Never returns.
+pub(super) async fn watch(node: Arc<Reporting>) {
+    let (routing, mut checked) = (&node.routing, BTreeMap::new());
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let members = routing.group.view().borrow().members.clone();
+        checked.retain(|member, _| members.contains(member));
+        for member in members {
+            if let Some(connected_at) = routing.group.connectivity().connected_at(member)
+                && checked.get(&member) != Some(&connected_at)
+                && let Some(report) = routing.report_of(member, PEER_QUERY_TIMEOUT).await
+            {
+                checked.insert(member, connected_at);
+                if let Some(finding) = finding(&report) {
+                    tracing::warn!("{finding}. {}", reasons::upgrade_in_steps(OLDEST_PEER));
+                }
+            }
+        }
+    }
+}
