@@ -1,6 +1,6 @@
 //! Reports the age and the result of the scheduled backup.
 //!
-//! The backup's script writes a [`BackupStatus`] into the data directory. A task reads that file,
+//! The scheduled backup writes a [`BackupStatus`] into the data directory. A task reads that file,
 //! so that a report never waits for the disk. No finding degrades the group, because a change that
 //! repairs the backup waits for `healthy`.
 
@@ -26,7 +26,7 @@ const HOST_FILE: &str = "backup-host";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn start(node: &Arc<Reporting>, tasks: &Tasks) {
-    // No script runs beside a simulated node.
+    // No scheduled backup runs beside a simulated node.
     if node.routing.group.env().writer == WriterMode::Thread {
         tasks.spawn("read the backup's status", poll(node.clone()));
     }

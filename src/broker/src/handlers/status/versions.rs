@@ -53,3 +53,32 @@ pub(super) async fn watch(node: Arc<Reporting>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    fn summary_with(versions: [&str; 2]) -> String {
+        let members = [0, 1].map(|at| {
+            let report = json!({"label": format!("n{at}"), "version": versions[at]});
+            json!({"name": "", "label": "", "votes": true, "report": report})
+        });
+        let mut group: GroupReport = from_value(json!({
+            "health": {"state": "healthy", "summary": "n0 leads", "advice": ""},
+            "cluster": "", "group": "", "mode": "", "seen_from": "n0", "members": members,
+        }))
+        .unwrap();
+        amend(&mut group);
+        group.health.to_string()
+    }
+
+    #[test]
+    fn only_a_member_before_the_previous_release_is_named() {
+        assert_eq!(summary_with(["2.0.0", "1.3.0"]), "healthy: n0 leads");
+        let text = summary_with(["2.0.0", "1.2.0"]);
+        let start = "healthy: n0 leads; n1 runs version 1.2.0, which is too old. A rolling upgrade";
+        assert!(text.starts_with(start), "{text}");
+    }
+}
