@@ -95,7 +95,7 @@ static void *write_log(void *link) {
         store(from, to);
         write_position(*(int *)link, to);
     }
-    return NULL;
+    return nullptr;
 }
 
 static uint32_t word_at(const char *bytes) {
@@ -197,12 +197,12 @@ static void lead(int listener, char **followers) {
     int poller = check(epoll_create1(0), "create a poller"), pair[2];
     pthread_t writer;
     check(socketpair(AF_UNIX, SOCK_STREAM, 0, pair), "create a socket pair");
-    if (pthread_create(&writer, NULL, write_log, &pair[1])) errx(1, "cannot start a thread");
+    if (pthread_create(&writer, nullptr, write_log, &pair[1])) errx(1, "cannot start a thread");
     for (int at = 0; at < REPLICAS; at++) {
         replicas[at] = (struct pollfd){at ? open_socket(followers[at - 1], 0) : pair[0], POLLIN, 0};
         watch(poller, replicas[at].fd, replicas);
     }
-    watch(poller, listener, NULL);
+    watch(poller, listener, nullptr);
     for (struct epoll_event events[256];; replicate()) {
         for (int at = 0, count = epoll_wait(poller, events, 256, -1); at < count; at++) {
             void *source = events[at].data.ptr;
@@ -214,7 +214,7 @@ static void lead(int listener, char **followers) {
             } else {
                 struct client *client = calloc(1, sizeof *client);
                 if (!client || !(client->input = malloc(INPUT))) errx(1, "out of memory");
-                client->socket = check(accept(listener, NULL, NULL), "accept");
+                client->socket = check(accept(listener, nullptr, nullptr), "accept");
                 watch(poller, client->socket, client);
             }
         }
@@ -229,5 +229,5 @@ int main(int count, char **arguments) {
     store(0, RING);
     int listener = open_socket(arguments[2], 1);
     if (count == 5) lead(listener, arguments + 3);
-    for (;;) follow(check(accept(listener, NULL, NULL), "accept"));
+    for (;;) follow(check(accept(listener, nullptr, nullptr), "accept"));
 }

@@ -201,7 +201,7 @@ class System(contextlib.ExitStack):
 class Floor(System):
     def prepare(self):
         subprocess.check_call(
-            ["cc", "-O2", "-pthread", "-o", self.args.out / "floor", ROOT / "tests/benches/floor.c"]
+            [*builds.CC, "-pthread", "-o", self.args.out / "floor", ROOT / "tests/benches/floor.c"]
         )
         self.target = ["--broker", self.address("broker", 0)]
 

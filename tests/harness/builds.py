@@ -12,8 +12,18 @@ from .waiting import in_parallel
 
 SOURCES = TESTS / "clients"
 BUILD = TARGET / "clients"
+CC = ["cc", "-std=c23", "-O2"]
 QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
-MAVEN = ["mvn", "--batch-mode", "--no-transfer-progress", f"-Dmaven.repo.local={BUILD}/maven"]
+MAVEN = [
+    "mvn",
+    "--batch-mode",
+    "--no-transfer-progress",
+    f"-Dmaven.repo.local={BUILD}/maven",
+    # Some of Spring's POMs name other repositories, but the default one has every artifact.
+    "--ignore-transitive-repositories",
+    # One repository needs no filter, and Maven warns if a mirror lacks the filter's file.
+    "-Daether.remoteRepositoryFilter.prefixes=false",
+]
 PROFILES = {"java-4": ["-Pv4"], "java-47": ["-Pv4.7"]}
 BUILD_ENVIRONMENT = {
     "JDK_JAVA_OPTIONS": " ".join(QUICK_JVM),
@@ -50,7 +60,7 @@ def python_project(name):
         python(name),
         *"-m pip install --disable-pip-version-check -r requirements.txt".split(),
     ]
-    return Project(name, [[sys.executable, "-m", "venv", BUILD / name], install])
+    return Project(name, [[sys.executable, "-m", "venv", "--clear", BUILD / name], install])
 
 
 def npm_project(name):
@@ -149,8 +159,5 @@ def class_path(name):
 
 def java(name, home, *options, jvm=(*QUICK_JVM, "-Xmx256m")):
     """Returns the command of a JVM with the classes of a project, up to the main class."""
-    # The servers and the Netty of 4.7.1 need this access.
-    packages = ["java.lang", "java.nio", "sun.nio.ch", "jdk.internal.ref"]
-    opened = [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in packages]
     common = ["-XX:-UsePerfData", f"-Duser.home={home}", "-cp", class_path(name)]
-    return ["java", *jvm, *opened, *options, *common]
+    return ["java", *jvm, f"@{SOURCES}/jvm.options", *options, *common]

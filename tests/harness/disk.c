@@ -15,7 +15,6 @@
 #include <fuse.h>
 #include <math.h>
 #include <pthread.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -61,7 +60,7 @@ static void serve(struct traffic *traffic, double bytes) {
     stats.busy_seconds += cost;
     pthread_mutex_unlock(&lock);
     struct timespec until = {done, fmod(done, 1) * 1e9};
-    if (is_throttled) clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &until, NULL);
+    if (is_throttled) clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &until, nullptr);
 }
 
 static bool is_disk(const char *path) { return strcmp(path, "/disk") == 0; }
@@ -113,7 +112,7 @@ static void *on_init(struct fuse_conn_info *connection, struct fuse_config *conf
     connection->max_background = 64;
     connection->congestion_threshold = 64;
     config->attr_timeout = 3600;
-    return NULL;
+    return nullptr;
 }
 
 int main(int argc, char **argv) {
@@ -133,5 +132,5 @@ int main(int argc, char **argv) {
         .init = on_init, .getattr = on_getattr, .open = on_open, .read = on_read, .write = on_write,
     };
     char *options[] = {argv[0], "-f", "-o", "max_threads=64,max_idle_threads=64", argv[1]};
-    return fuse_main(5, options, &operations, NULL);
+    return fuse_main(5, options, &operations, nullptr);
 }

@@ -7,6 +7,7 @@ import struct
 import tempfile
 from pathlib import Path
 
+from .builds import CC
 from .processes import Server, run
 from .waiting import patiently
 
@@ -48,8 +49,7 @@ class Disk(contextlib.ExitStack):
         model = home / "model"
         if not model.exists():
             run(
-                "cc",
-                "-O2",
+                *CC,
                 "-I/usr/include/fuse3",
                 "-o",
                 model,

@@ -25,7 +25,6 @@
 #include <netinet/ip.h>
 #include <poll.h>
 #include <sched.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -93,11 +92,11 @@ static int create_device(const char *namespace_file) {
     return device;
 }
 
-// Returns the path for a packet, or NULL unless it is an IPv4 packet to a host.
+// Returns the path for a packet, or nullptr unless it is an IPv4 packet to a host.
 static struct path *route(struct host *sender, const char *bytes, size_t size) {
     struct iphdr header;
     if (size < sizeof header) {
-        return NULL;
+        return nullptr;
     }
     memcpy(&header, bytes, sizeof header);
     for (int receiver = 0; receiver < host_count; receiver++) {
@@ -105,7 +104,7 @@ static struct path *route(struct host *sender, const char *bytes, size_t size) {
             return &sender->paths[receiver];
         }
     }
-    return NULL;
+    return nullptr;
 }
 
 // Advances `time` from a packet's arrival to its departure. Returns false if the queue is full.
@@ -210,7 +209,7 @@ static void relay(void) {
             }
         }
         struct timespec timeout = {.tv_nsec = fmax(wake - now(), 0) * 1e9};
-        if (ppoll(inputs, host_count + 1, &timeout, NULL) < 0) {
+        if (ppoll(inputs, host_count + 1, &timeout, nullptr) < 0) {
             err(1, "cannot wait for packets");
         }
         for (int host = 0; host < host_count; host++) {

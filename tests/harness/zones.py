@@ -8,6 +8,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
+from .builds import CC
 from .processes import Server, run
 
 
@@ -56,7 +57,7 @@ class Zones:
         self.machines = machines
         self.link = link
         program = out / "relay"
-        run("cc", "-O2", "-o", program, Path(__file__).with_suffix(".c"), "-lm")
+        run(*CC, "-o", program, Path(__file__).with_suffix(".c"), "-lm")
         queue_bytes = link.queue_bytes(link.mbit)
         command = [program, link.rtt_ms * 1000 / 2, link.jitter_ms * 1000, link.mbit, queue_bytes]
         for machine in machines:
