@@ -6,19 +6,28 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <maven.compiler.source>17</maven.compiler.source>
-    <maven.compiler.target>17</maven.compiler.target>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <target>${project.basedir}/../../../target/clients</target>
     <suite>${project.artifactId}</suite>
     <tests.parallel>8</tests.parallel>
     <tests.threads>12</tests.threads>
   </properties>
+  <dependencyManagement>
+    <dependencies>
+      <!-- RocketMQ 5 selects releases whose POMs name tools.jar, about which Maven warns. -->
+      <dependency>
+        <groupId>org.javassist</groupId>
+        <artifactId>javassist</artifactId>
+        <version>3.33.0-GA</version>
+      </dependency>
+    </dependencies>
+  </dependencyManagement>
   <dependencies>
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
-      <version>5.11.4</version>
+      <version>6.1.3</version>
       <scope>test</scope>
     </dependency>
   </dependencies>
@@ -26,16 +35,44 @@
     <directory>${target}/${suite}</directory>
     <plugins>
       <plugin>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <executions>
+          <execution>
+            <goals>
+              <goal>enforce</goal>
+            </goals>
+            <configuration>
+              <rules>
+                <requireJavaVersion>
+                  <version>${maven.compiler.release}</version>
+                </requireJavaVersion>
+                <requireMavenVersion>
+                  <version>3.10</version>
+                </requireMavenVersion>
+              </rules>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
+      <plugin>
+        <artifactId>maven-resources-plugin</artifactId>
+        <version>3.5.0</version>
+      </plugin>
+      <plugin>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.11.0</version>
+      </plugin>
+      <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.13.0</version>
+        <version>3.16.0</version>
       </plugin>
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
-        <version>3.5.2</version>
+        <version>3.7.0</version>
         <configuration>
-          <!-- The Netty of 4.7.1 needs access to java.nio. -->
           <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx1g "-Duser.home=${env.CLIENT_HOME}/${suite}"
-            --add-opens=java.base/java.nio=ALL-UNNAMED
+            "@${project.basedir}/../jvm.options"
             -Drocketmq.client.rebalance.waitInterval=2000 -Drocketmq.client.rebalance.lockInterval=2000</argLine>
           <redirectTestOutputToFile>true</redirectTestOutputToFile>
           <reportsDirectory>${env.CLIENT_HOME}/reports</reportsDirectory>

@@ -1,4 +1,4 @@
-"""The Java client 5.5.0 without a group address, across failovers, restarts and promotions."""
+"""The Java client 5.5.1 without a group address, across failovers, restarts and promotions."""
 
 import itertools
 import time

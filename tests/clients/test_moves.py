@@ -97,7 +97,7 @@ def groups_in_backlog(words):
     return {row["group"] for row in expect(f"{words} --json", 1).json()["backlog"]}
 
 
-@pytest.mark.parametrize("rocketmq", ["4.9.7", "5.5.0"], indirect=True)
+@pytest.mark.parametrize("rocketmq", ["4.9.7", "5.5.1"], indirect=True)
 def test_a_move_and_its_undo(groups, rocketmq):
     site = Site(rocketmq, rocketmq.version)
     old = site.start_group(rocketmq, "old", mode=no_mode, accessMessageInMemoryMaxRatio=0, **SMALL)
@@ -195,7 +195,7 @@ def test_a_group_is_added_and_retired(groups):
     fifo.check()
 
 
-@pytest.mark.parametrize("rocketmq", ["4.9.7", "5.5.0"], indirect=True)
+@pytest.mark.parametrize("rocketmq", ["4.9.7", "5.5.1"], indirect=True)
 def test_one_of_two_groups_is_imported_beside_broadcasting_consumers(groups, rocketmq, options):
     site = Site(rocketmq, rocketmq.version)
     old = site.start_group(rocketmq, "old", mode=no_mode, **SMALL)

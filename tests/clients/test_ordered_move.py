@@ -126,7 +126,7 @@ def check_go_producer(move, first, options):
         move.expect(options, 1, "--unrelated-producers gophers")
 
 
-@pytest.mark.parametrize("rocketmq", ["4.9.7", "5.5.0"], indirect=True)
+@pytest.mark.parametrize("rocketmq", ["4.9.7", "5.5.1"], indirect=True)
 def test_a_topic_in_two_groups_moves_one_group_at_a_time(groups, rocketmq):
     move = OrderedMove(groups, rocketmq)
     move.start_old(1, mode=no_mode)

@@ -7,7 +7,7 @@ from .groups import Groups, authentication
 from .network import DEFAULT_PORTS, Loopback
 from .processes import run
 
-CURRENT = "5.5.0"
+CURRENT = "5.5.1"
 BUILDS = {CURRENT: "rocketmq", "4.9.1": "rocketmq-4.9.1", "4.9.7": "rocketmq-4.9.7"}
 # RocketMQ 4 does not start without a configuration of its log.
 LOGBACK = """<configuration>

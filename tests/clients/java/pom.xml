@@ -1,5 +1,5 @@
 <!-- The Java client and its admin library, at the cluster that NAMESRV_ADDR names:
-     5.5.0, 4.9.7 with -Pv4, or 4.7.1 with -Pv4.7. -->
+     5.5.1, 4.9.8 with -Pv4, or 4.7.1 with -Pv4.7. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <parent>
@@ -16,14 +16,14 @@
     </dependency>
   </dependencies>
   <properties>
-    <rocketmq.version>5.5.0</rocketmq.version>
+    <rocketmq.version>5.5.1</rocketmq.version>
     <suite>java-${rocketmq.version}</suite>
   </properties>
   <profiles>
     <profile>
       <id>v4</id>
       <properties>
-        <rocketmq.version>4.9.7</rocketmq.version>
+        <rocketmq.version>4.9.8</rocketmq.version>
       </properties>
       <build>
         <plugins>

@@ -7,26 +7,29 @@
     <version>1</version>
   </parent>
   <artifactId>rocketmq</artifactId>
+  <properties>
+    <rocketmq.version>5.5.1</rocketmq.version>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>org.apache.rocketmq</groupId>
       <artifactId>rocketmq-proxy</artifactId>
-      <version>5.5.0</version>
+      <version>${rocketmq.version}</version>
     </dependency>
     <dependency>
       <groupId>org.apache.rocketmq</groupId>
       <artifactId>rocketmq-broker</artifactId>
-      <version>5.5.0</version>
+      <version>${rocketmq.version}</version>
     </dependency>
     <dependency>
       <groupId>org.apache.rocketmq</groupId>
       <artifactId>rocketmq-namesrv</artifactId>
-      <version>5.5.0</version>
+      <version>${rocketmq.version}</version>
     </dependency>
     <dependency>
       <groupId>org.apache.rocketmq</groupId>
       <artifactId>rocketmq-tools</artifactId>
-      <version>5.5.0</version>
+      <version>${rocketmq.version}</version>
     </dependency>
   </dependencies>
 </project>

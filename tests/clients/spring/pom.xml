@@ -9,10 +9,19 @@
   <artifactId>spring</artifactId>
   <dependencyManagement>
     <dependencies>
+      <!-- The binder needs Spring Retry, which Spring Boot 4 and its Spring Cloud have dropped. -->
       <dependency>
         <groupId>org.springframework.boot</groupId>
         <artifactId>spring-boot-dependencies</artifactId>
-        <version>3.2.9</version>
+        <version>3.5.16</version>
+        <type>pom</type>
+        <scope>import</scope>
+      </dependency>
+      <!-- The binder's own version of Spring Cloud Stream cannot send with this Spring Boot. -->
+      <dependency>
+        <groupId>org.springframework.cloud</groupId>
+        <artifactId>spring-cloud-dependencies</artifactId>
+        <version>2025.0.1</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>

@@ -15,7 +15,7 @@ import org.apache.rocketmq.common.message.*;
  * and selects its kind. A slow consumer takes each message 15 s after its send. The consumer "tags"
  * reads only even numbers. The consumer "assigning" reads the queues that exist at its start.
  *
- * <p>This file also compiles with the client 4.9.7, which has other packages and no POP.
+ * <p>This file also compiles with the client 4.9.8, which has other packages and no POP.
  *
  * <p>Usage: JavaFollows NAME_SERVERS CLIENT...
  */

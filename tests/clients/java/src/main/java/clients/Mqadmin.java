@@ -209,7 +209,7 @@ public class Mqadmin {
         return printed.replaceAll("(?m)^\tat .*\n", "").replaceAll("[ \t]+", " ").replaceAll("(?m)^ | $", "");
     }
 
-    /** Shortens the shutdown of a 5.5.0 command, which waits up to 3 s for an idle client thread. */
+    /** Shortens the shutdown of a 5.5 command, which waits up to 3 s for an idle client thread. */
     static void hurry(Thread command) {
         if (Arrays.toString(command.getStackTrace()).matches(".*ServiceThread.shutdown.*NettyRemotingClient.shutdown.*")) {
             command.interrupt();

@@ -17,6 +17,7 @@ import org.junit.jupiter.params.provider.EnumSource;
 class CompressionTest extends Fixture {
     @ParameterizedTest
     @EnumSource
+    @SuppressWarnings("deprecation") // In 4.9, only the implementation has the setter.
     void compressed(CompressionType type) throws Exception {
         var producer = producer();
         // The setter has moved between 4.9 and 5.5.

@@ -39,6 +39,7 @@ public class Application {
     /** All transactions with lower numbers have their final state in the database. */
     static volatile int currentTransaction;
 
+    @SuppressWarnings("deprecation") // Only the implementation accepts a hook for sends.
     public static void main(String[] args) {
         var context = SpringApplication.run(Application.class, "--spring.config.name=year");
         var template = context.getBean(RocketMQTemplate.class);
