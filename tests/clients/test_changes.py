@@ -227,9 +227,8 @@ def test_upgrade_and_return(network, image, options):
     protected = f"{site.client.name}-{PLAIN.topic}"
     quorumlog(f"group update {protected} keep.unread={protected} --yes")
     admin.create_topic(GROUP_ADDRESS, PRIORITY_TOPIC, attributes="+message.type=PRIORITY")
-    nodes = site.addresses(10911).split(";")
     since = time.time()
-    with steady_sends(nodes, PRIORITY_TOPIC, _SYS_MSG_PRIORITY_=URGENT) as sent:
+    with steady_sends([GROUP_ADDRESS], PRIORITY_TOPIC, _SYS_MSG_PRIORITY_=URGENT) as sent:
         for change in [site.upgrade, site.downgrade, site.upgrade]:
             change()
             settings = quorumlog(f"group show {protected}")

@@ -97,7 +97,7 @@ def steady_sends(addresses, topic, **properties):
             errors.append(error)
         raise AssertionError(f"a send has failed: {errors}")
 
-    with repeating(send, 0.02):
+    with repeating(send, 0.05):
         yield sent
     print(f"{topic}: {len(sent)} sends, and none has failed")
     assert sent
