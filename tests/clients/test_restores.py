@@ -80,13 +80,10 @@ def test_a_replacement_fences_the_old_machines(network, image):
     send_and_back_up(site)
     first = site.hosts
     move_to(site, new_hosts(site, OTHER_NODES))
-    # Version 1.2.0 has no such choice, and must reach the return of its old machines.
-    has_choice = "--replace-group" in quorumlog("restore --help")
-    if has_choice:
-        site.command("restore prod --replace-group", fails="use --rehearse")
+    site.command("restore prod --replace-group", fails="use --rehearse")
     power_off(first)
     script = pages.commands("changes", "Restore a backup").split("prod/deploy")[0]
-    follow(site, script if has_choice else "quorumlog restore prod --allow-deletion")
+    follow(site, script)
     site.check_ledger()
 
     # The other nodes must fence without the restored one.

@@ -17,7 +17,7 @@ PACKAGES = (
 # The program under test needs the C library of this machine.
 RELEASE = platform.freedesktop_os_release().get("VERSION_CODENAME")
 IMAGE = TARGET / "machines" / f"{RELEASE}-{zlib.crc32(PACKAGES.encode())}"
-# The commits of the releases `first`, `second` and `previous`.
+# The commit of the `previous` release, as .ci/run names it.
 RELEASES = dict(re.findall(r"(?m)^(\w+)_release=(.*)", (ROOT / ".ci/run").read_text()))
 
 
