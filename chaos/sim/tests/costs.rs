@@ -433,7 +433,7 @@ fn allocations_and_polls_per_message() {
 /// The largest costs that a real node does not have. None of these functions calls another.
 const UNCOUNTED: [&str; 6] = [
     "<openraft::raft_state::RaftState<*> as validit::validate::Validate>::validate",
-    "quorumlog_drills::wire::connection::Connection::encode",
+    "<quorumlog_drills::wire::connection::Connection>::encode",
     "quorumlog_drills::wire::frame::split",
     "quorumlog_drills::workload::payload::hash",
     "<*FaultyFile as *>::write_all_at",
