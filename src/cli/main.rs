@@ -94,6 +94,9 @@ enum Command {
     Promote(promote::PromoteArgs),
     /// Take a consistent, verified copy of a node's data directory (running or stopped)
     Backup(recover::BackupArgs),
+    /// Take or manage the backups of cluster.yaml; `sh /etc/quorumlog/backup/run` passes the options
+    #[command(hide = true)]
+    ScheduledBackup(recover::ScheduleArgs),
     /// Make a new group from the last surviving node or from a backup; can lose messages
     Recover(recover::RecoverArgs),
     /// Show or change the old members that a recovered node fences
@@ -244,6 +247,7 @@ impl Cli {
                 | Command::Init(_)
                 | Command::Apply(_)
                 | Command::Restore(_)
+                | Command::ScheduledBackup(_)
         );
         if !needs_no_identity {
             client::Identity::load(self.client_config)?;
@@ -258,6 +262,7 @@ impl Cli {
             Command::Namesrv(args) => namesrv::run(&args),
             Command::Promote(args) => promote::run(&args),
             Command::Backup(args) => recover::backup(&args),
+            Command::ScheduledBackup(args) => recover::scheduled_backup(&args),
             Command::Recover(args) => recover::recover(&args),
             Command::Guard(args) => guard::run(&args),
             Command::Fence(args) => fence::run(&args),

@@ -1,16 +1,19 @@
 //! `quorumlog backup` and `quorumlog recover`. [`quorumlog_broker::node::recover`] implements both.
+//! `schedule` builds `quorumlog scheduled-backup` on them.
 
 mod backup;
 mod continuity;
 mod directories;
 mod freshness;
 mod json;
+mod schedule;
 mod series;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use indicatif::HumanBytes;
 use quorumlog_broker::node::recover::{RecoverError, Recovered, Recovery, Summary};
 use quorumlog_broker::node::rehearsal;
 use quorumlog_broker::node::salvage::Salvage;
@@ -25,6 +28,7 @@ use tokio::runtime::Builder;
 pub(super) use self::backup::{BackupArgs, backup};
 pub(super) use self::continuity::Record;
 use self::json::{IntactLog, LogOutput, NewGroup, RecoverOutput, SalvagedLog};
+pub(super) use self::schedule::{ScheduleArgs, scheduled_backup};
 use super::args::{Confirm, Format, ProgressLine};
 use super::error::{CliError, CliResult, runtime};
 use super::serve;
@@ -213,9 +217,9 @@ fn recover_intact(args: &RecoverArgs, config: &Config, env: &Env) -> Result<Outc
     if config.role.is_none() && config.group.peers.len() >= 3 {
         args.format.step(&format!(
             "If the new group has a witness, start both data nodes first. With one data node, the \
-             witness needs room for the whole log ({} MiB) and for all new writes \
+             witness needs room for the whole log ({}) and for all new writes \
              (docs/guides/witness.md#size-the-disk).",
-            summary.log.bytes.div_ceil(1 << 20)
+            HumanBytes(summary.log.bytes)
         ));
     }
     let mut intact = IntactLog::of(summary, changes);

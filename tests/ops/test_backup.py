@@ -1,9 +1,10 @@
 """The scheduled backup with restic and SeaweedFS, and the cost of a restore.
 
-The tests run the script that `quorumlog apply` renders, without systemd. clients/test_changes.py
+The tests run the file `backup/run` that `quorumlog apply` renders, without systemd. test_deploy.py
 covers its installation.
 """
 
+import base64
 import contextlib
 import hashlib
 import json
@@ -45,16 +46,23 @@ class Schedule:
         self.repository = f"{fields.get('repository')}/broker-a"
         self.directory = fields.get("directory") and Path(fields["directory"])
         self.script = out / "etc/backup/run"
-        shutil.copytree(render(out / "prod", fields), self.script.parent)
+        describe_backup(out / "prod", fields)
+        self.install(os.environ["QUORUMLOG"])
         (out / "etc/broker.conf").symlink_to(node.file)
-        text = self.script.read_text().replace("10.9.0.1:5557", node.address_of("web"))
-        for name, path in dict(store=node.store, config=out / "etc", cache=out / "cache").items():
-            text = re.sub(f"(?m)^{name}=.*", f"{name}={path}", text)
-        self.script.write_text(text)
         for name in ("cache", "bin"):
             (out / name).mkdir(exist_ok=True)
         self.use(os.environ["QUORUMLOG"])
         os.environ["PATH"] = f"{out}/bin:{os.environ['PATH']}"
+
+    def install(self, program):
+        """Installs the script that `program` renders."""
+        out, node = self.out, self.node
+        run(program, "apply", "--render-only", out / "prod")
+        shutil.copytree(out / "prod/hosts/10.9.0.1/backup", self.script.parent, dirs_exist_ok=True)
+        text = self.script.read_text().replace("10.9.0.1:5557", node.address_of("web"))
+        for name, path in dict(store=node.store, config=out / "etc", cache=out / "cache").items():
+            text = re.sub(f"(?m)^{name}=.*", f"{name}={path}", text)
+        self.script.write_text(text)
 
     def use(self, program):
         (self.out / "bin/quorumlog").unlink(missing_ok=True)
@@ -104,6 +112,14 @@ class Schedule:
             return set()
         return {one["short_id"] for one in self.restic("snapshots", "--json").json()}
 
+    def listing(self):
+        """Returns the start, the size, the record and the voters of each backup, by its id."""
+        lines = [line.split(" ") for line in run("sh", self.script, "list-as-user").splitlines()]
+        return {
+            name: (int(begun), int(size), json.loads(base64.b64decode(record)), voters)
+            for _, name, begun, size, record, voters in lines
+        }
+
     def restore(self, node, snapshot):
         """Restores a snapshot, and returns the result of `recover`."""
         self.restic("restore", snapshot, "--target", node.store)
@@ -128,8 +144,8 @@ def runbook(title, **places):
     return script.replace("quorumlog ", "$QUORUMLOG ")
 
 
-def render(folder, fields):
-    """Creates a deployment with the `fields` of a backup, and returns the backup's files."""
+def describe_backup(folder, fields):
+    """Creates a deployment with the `fields` of a backup."""
     quorumlog("init --group-address 10.9.0.77", folder, "10.9.0.1", "10.9.0.2", "10.9.0.3")
     description = folder / "cluster.yaml"
     backup = json.dumps(dict(node="n0", **fields))
@@ -140,8 +156,6 @@ def render(folder, fields):
         (folder / "restic/password").write_text(f"{PASSWORD}\n")
         settings = "".join(f"{name}={value}\n" for name, value in S3_KEYS.items())
         (folder / "restic/environment").write_text(f"# S3\n{settings}")
-    quorumlog("apply --render-only", folder)
-    return folder / "hosts/10.9.0.1/backup"
 
 
 class Meter(socketserver.ThreadingTCPServer):
@@ -561,26 +575,75 @@ def test_no_history_deletes_the_backups_of_another(kind, origin, groups, options
     statuses = {production: 0, other: int(origin == "cloned")}
     in_parallel(lambda schedule: schedule.take(status=statuses[schedule]), [production, other])
     assert len(production.ids()) == 4
-    run("sh", production.script, "remove", *production.state()["other_backups"][-1:])
-    assert len(production.ids()) == 3
+    *kept, removed = production.state()["other_backups"]
+    assert "no backup has" in run("sh", production.script, "remove", removed, "../x", status=1)
+    assert len(production.ids()) == 4
+    run("sh", production.script, "remove", removed)
+    assert len(production.ids()) == 3 and production.state()["other_backups"] == kept
 
 
 @pytest.mark.parametrize("kind", ["directory", "repository"])
-def test_the_schedule_works_with_the_older_version(kind, groups, options, out):
+def test_the_schedule_continues_the_backups_of_the_older_version(kind, groups, options, out):
     assert options.older, "pass --older"
     both = TwoHistories(kind, "restored", groups, options, out)
     production = both.production
-    production.use(options.older)
-    both.take(production, 2)
-    for program in [options.binary, options.older, options.binary]:
-        production.use(options.binary)
-        foreign = both.take(both.other, 2)
+    foreign = both.take(both.other, 2)
+    older, newer = options.older, options.binary
+    own = []
+    # The second pair is a host in the middle of an upgrade or a return.
+    for script, program in [(older, older), (older, newer), (newer, newer), (older, older)] * 2:
+        before = production.listing()
+        production.install(script)
         production.use(program)
-        # The machine is new, and the other history has the newest backup.
-        (out / "cache/newest").unlink()
-        own = both.take(production, 2)
-        assert production.ids() == own | foreign
+        assert production.listing() == before
+        send(both.node, 1)
+        own += both.take(production)
+        assert production.ids() == set(own[-2:]) | foreign
+        assert set(production.state()["other_backups"]) == foreign
         production.await_status("warning: .*2 backup.s. of another history")
+
+
+def test_the_schedule_resumes_an_upload_of_the_older_version(groups, options, out):
+    assert options.older, "pass --older"
+    node = start_broker(groups)
+    schedule = Schedule(out, node, repository=str(out / "store"), keep=1)
+    schedule.install(options.older)
+    schedule.use(options.older)
+    sent = send(node, 14)
+    schedule.take()
+    with schedule.running("check"):
+        pass
+    schedule.install(options.binary)
+    schedule.use(options.binary)
+    schedule.finish()
+    assert schedule.state()["result"] == "failed"
+    # This damage keeps the modification time, so the segment must come from the earlier snapshot.
+    segment = node.segments()[0]
+    before = segment.stat()
+    with open(segment, "r+b") as file:
+        os.pwrite(file.fileno(), b"damage", MIB)
+    os.utime(segment, ns=(before.st_atime_ns, before.st_mtime_ns))
+    schedule.take()
+    [snapshot] = schedule.ids()
+    node.kill()
+    group = empty_group(options.binary, out, 1, mode=no_mode, **SMALL_SEGMENTS)
+    schedule.restore(group.nodes[0], snapshot)
+    assert stored(group.start()) == sent
+
+
+def test_a_copy_without_a_record_is_listed_and_rotated(groups, out):
+    storage = out / "store/storage"
+    (storage / "broker-a").mkdir(parents=True)
+    node = start_broker(groups)
+    schedule = Schedule(out, node, directory=str(storage), keep=1)
+    schedule.take()
+    [(name, (*_, record, _))] = schedule.listing().items()
+    # Versions before 1.3.0 kept one record beside their copies.
+    (storage / f"broker-a/backup-{name}/newest").rename(storage / "broker-a/newest")
+    derived = schedule.listing()[name][2]
+    assert all(derived[key] == record[key] for key in ["group", "log_id", "last_entry"])
+    schedule.take()
+    assert len(schedule.ids()) == 1 and name not in schedule.ids()
 
 
 def test_the_rotation_notices_a_loss_after_an_upgrade_and_after_a_return(groups, options, out):

@@ -1,12 +1,19 @@
-"""Deploys a group with a witness on machines that have common mistakes, and restores a backup."""
+"""Deploys a group with a witness on machines that have common mistakes, and restores a backup.
 
+Also covers the scheduled backups of a group that upgrades from the previous release, and returns.
+"""
+
+import re
+import shutil
 import time
 
-from harness import ROOT
+import pytest
+
+from harness import ROOT, admin, images
 from harness.hosts import Host, Site
-from harness.network import GROUP_IP, NODES, OTHER_NODES
+from harness.network import GROUP_ADDRESS, GROUP_IP, NODES, OTHER_NODES
 from harness.processes import run
-from harness.waiting import wait_for
+from harness.waiting import patiently, wait_for
 
 STORE = "/var/lib/quorumlog/store"
 AS_NODE = "runuser -u quorumlog -- quorumlog"
@@ -114,3 +121,103 @@ def test_deploy(network, image):
     a_lost_machine_is_replaced(site, site.hosts[0], site.hosts[1])
     keepalived_may_start_before_the_network(site.hosts[0], site.hosts[1])
     a_backup_is_restored(site)
+
+
+class OlderSite(Site):
+    """A group with scheduled backups that the previous release has deployed."""
+
+    def __init__(self, network, options, kind):
+        assert options.older, "pass --older"
+        self.older = images.package(options.older, network.out, images.RELEASES["previous"])
+        self.newer = images.package(options.binary, network.out)
+        super().__init__(network, self.older)
+        self.host = self.hosts[1]
+        self.host.run("mkdir -m 755 /backup")
+        self.sent = []
+        backup = f"backup: {{node: n1, keep: 2, {kind}: /backup}}"
+        self.execute(f"""PATH={self.older.with_suffix("")}/bin:$PATH
+            quorumlog init prod {" ".join(NODES)} --group-address {GROUP_IP}
+            mkdir prod/restic; echo password >prod/restic/password
+            sed -i 's|^  nodes:|  {backup}\\n&|' prod/cluster.yaml
+            prod/deploy""")
+        self.log_in()
+        patiently(lambda: admin.create_topic(GROUP_ADDRESS, "orders", 1))
+
+    def command(self, words, status=0):
+        words = f"quorumlog {words} --yes --ignore-clients".split()
+        output = run(*words, cwd=self.out, status=status)
+        print(*words, f"\n{output}")
+        return output
+
+    def edit(self, old, new):
+        self.execute(
+            f"grep -q '{old}' prod/cluster.yaml; sed -i 's/{old}/{new}/' prod/cluster.yaml"
+        )
+
+    def script(self):
+        return self.host.run("cat /etc/quorumlog/backup/run")
+
+    def backups(self):
+        return re.findall(r", id (\w+),", self.command("restore prod --list"))
+
+    def back_up(self):
+        """Sends a message, and returns the id of a backup that has it."""
+        self.sent.append(f"order-{len(self.sent)}".encode())
+        patiently(lambda: admin.send(GROUP_ADDRESS, "orders", self.sent[-1]))
+        # A start joins a running backup, which may have begun before the send.
+        for _ in range(2):
+            self.host.run("sleep 1; systemctl start quorumlog-backup")
+        return self.backups()[-1]
+
+    def restore(self, backup):
+        patiently(lambda: admin.send(GROUP_ADDRESS, "orders", b"after the backup"))
+        self.command(f"restore prod --replace-group --discard --backup {backup}")
+        messages = admin.read_topic(f"{self.leader().ip}:10911", "orders", 1, gaps=True)
+        assert {message.body for message in messages} == set(self.sent)
+
+    def versions(self):
+        return {member["report"]["version"] for member in admin.report(GROUP_ADDRESS)["members"]}
+
+
+@pytest.mark.parametrize("kind", ["directory", "repository"])
+def test_backups_and_restores_after_an_upgrade_and_after_a_return(kind, network, image, options):
+    site = OlderSite(network, options, kind)
+    former, versions = site.script(), site.versions()
+    of_older = site.back_up()
+    assert "nothing to change" in site.command("apply prod")
+    site.edit("keep: 2", "keep: 3")
+    assert "has no backup script" in site.command("apply prod", status=1)
+    site.edit("keep: 3", "keep: 2")
+
+    # The checks run the program of the new package, and leave nothing behind.
+    shutil.copy(site.newer, site.out / "prod/quorumlog.deb")
+    site.edit("^groups:", "package: quorumlog.deb\\ngroups:")
+    site.host.run("mv /backup /unmounted")
+    assert "quorumlog: /backup is missing" in site.command("apply prod", status=1)
+    site.host.run("mv /unmounted /backup")
+    assert site.backups()[-1] == of_older
+    site.host.run("test ! -e /var/lib/quorumlog-unpacked && test ! -e /var/cache/quorumlog.deb")
+    assert (site.script(), site.versions()) == (former, versions)
+
+    site.host.run("systemctl start --no-block quorumlog-backup")
+    site.command("apply prod")
+    assert "scheduled-backup" in site.script() and not site.versions() & versions
+    of_newer = site.back_up()
+    assert len(site.backups()) == 2 and of_older not in site.backups()
+    site.restore(of_newer)
+    site.back_up()
+    site.execute(
+        f"ssh {site.host.ip} sudo -u quorumlog sh /etc/quorumlog/backup/run remove {of_newer}"
+    )
+    assert len(site.backups()) == 3
+
+    shutil.copy(site.older, site.out / "prod/quorumlog.deb")
+    site.edit("keep: 2", "keep: 3")
+    assert "has no backup script" in site.command("apply prod", status=1)
+    site.edit("keep: 3", "keep: 2")
+    site.command("apply prod")
+    assert (site.script(), site.versions()) == (former, versions)
+    after_return = site.back_up()
+    assert len(site.backups()) == 3
+    site.restore(after_return)
+    assert "nothing to change" in site.command("apply prod")

@@ -64,13 +64,12 @@ pub(super) enum FolderError {
     #[error(transparent)]
     Key(KeyError),
     #[error(
-        "{0} has no cluster.yaml. If version 1.0.0 wrote it, run `quorumlog apply {0} --convert`"
+        "{0} has no cluster.yaml. Name the folder from `quorumlog init`, or restore the file. For a \
+         folder of version 1.0.0, see docs/guides/upgrades.md#from-an-earlier-release"
     )]
     NoDescription(String),
     #[error("cluster.yaml has no place for its `revision`. Start each top-level field on a line")]
     NoRoomForRevision,
-    #[error("the folder already has a cluster.yaml. Omit --convert")]
-    Converted,
     #[error(
         "cluster.yaml lacks the group {0}. Restore it, or follow \
          docs/guides/broker-groups.md#drain-and-remove-a-group and then delete its folders \

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use serde_json::json;
 
 use super::backup::{self, Backup, RESTIC_ENVIRONMENT, RESTIC_PASSWORD, RESTIC_SSH};
+use super::backup_script;
 use super::folder::{Folder, HOSTS};
 use super::nodes::{Group, Node};
 use super::template::{Example, fill};
@@ -23,7 +24,6 @@ const PROMETHEUS: &str = include_str!("templates/prometheus.yml");
 const PROMETHEUS_ADDRESS: &str = include_str!("templates/prometheus-address.yml");
 const PROMETHEUS_LOGIN: &str = include_str!("templates/prometheus-login.yml");
 const BACKUP_ALERT: &str = include_str!("templates/backup-alert.yml");
-const BACKUP_SCRIPT: &str = include_str!("templates/backup");
 const BACKUP_SERVICE: &str = include_str!("templates/backup.service");
 const BACKUP_SCHEDULE: &str = include_str!("templates/backup.timer");
 
@@ -188,25 +188,11 @@ fn restic_files(folder: &Folder) -> HostFiles {
 
 fn backup_files(backup: &Backup, node: &Node) -> HostFiles {
     let directory = backup.directory().unwrap_or_default();
-    let repository = backup.repository.as_deref().unwrap_or_default();
-    // For restic, 0 means no limit.
-    let rate = backup.upload_kib_per_second.map_or(0, u32::from);
-    let script = fill(
-        BACKUP_SCRIPT,
-        &[
-            ("NAME", &node.config.broker_name),
-            ("HTTP", &http_address(node)),
-            ("DIRECTORY", directory),
-            ("REPOSITORY", repository),
-            ("RATE", &rate.to_string()),
-            ("HOURS", &backup.alert_after_hours.to_string()),
-            ("KEEP", &backup.keep.to_string()),
-        ],
-    );
+    let script = backup_script::render(backup, node);
     let service = fill(BACKUP_SERVICE, &[("DIRECTORY", directory)]);
     let timer = fill(BACKUP_SCHEDULE, &[("SCHEDULE", &backup.schedule)]);
     HostFiles::from([
-        ("backup/run".into(), script),
+        (backup_script::FILE.into(), script),
         ("backup/quorumlog-backup.service".into(), service),
         (BACKUP_TIMER.into(), timer),
     ])

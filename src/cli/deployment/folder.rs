@@ -27,8 +27,6 @@ pub(super) const CERTIFICATE: &str = "node/server.pem";
 pub(super) const HOSTS: &str = "hosts";
 /// The parent of each group's list of fenced addresses.
 pub(super) const FENCED: &str = "fenced";
-/// The files that version 1.0.0 installed. It kept no checksums on the hosts.
-pub(super) const FORMER_HOSTS: &str = "hosts-1.0.0";
 const REQUIRED: [&str; 5] = [
     CA_CERTIFICATE,
     CLIENT,
@@ -76,7 +74,7 @@ impl Folder {
         };
         let folder = Folder::with(dir, description)?;
         // No machine of the description would reveal that a whole group has been omitted.
-        for host in folder.host_folders(HOSTS) {
+        for host in folder.host_folders() {
             let file = read(&host.join("broker.conf")).unwrap_or_default();
             if let Some(name) = properties(&file).remove("brokerName")
                 && !folder
@@ -92,7 +90,7 @@ impl Folder {
     }
 
     /// Reads the sources that `description` needs.
-    pub fn with(dir: &Path, description: Description) -> Result<Folder, FolderError> {
+    fn with(dir: &Path, description: Description) -> Result<Folder, FolderError> {
         let present = OPTIONAL.into_iter().filter(|name| dir.join(name).exists());
         let nodes = description
             .groups
@@ -193,7 +191,7 @@ impl Folder {
         let key = hmac::Key::new(hmac::HMAC_SHA256, key);
         let secrets =
             [SECRET_KEYS, RESTIC_PASSWORD, RESTIC_ENVIRONMENT].map(|name| self.text(name));
-        // Without these files, the digest is that of version 1.2.0.
+        // Missing SSH files add nothing, not even a separator. Stored revisions depend on that.
         let secrets = secrets.join("\0") + &RESTIC_SSH.map(|name| self.text(name)).concat();
         let signature = hmac::sign(&key, secrets.as_bytes());
         crc32c_append(public, signature.as_ref())
@@ -226,9 +224,9 @@ impl Folder {
         key == self.text("node/server.key")
     }
 
-    /// Returns the sorted paths of the folders in `parent`.
-    pub fn host_folders(&self, parent: &str) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.path(parent))
+    /// Returns the sorted paths of the folders of the hosts.
+    pub fn host_folders(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.path(HOSTS))
             .into_iter()
             .flatten()
             .flatten();
@@ -297,7 +295,7 @@ impl Folder {
                 .keys()
                 .any(|name| self.path(name).starts_with(path))
         };
-        for host in self.host_folders(HOSTS) {
+        for host in self.host_folders() {
             for name in ["password", "environment", "ssh_key", "known_hosts"] {
                 let file = host.join("backup").join(name);
                 if file.exists() && !is_rendered(&file) {

@@ -3,13 +3,13 @@
 //! - `description` is the file that an operator edits, and `folder` is the directory around it.
 //! - `revision` detects an outdated copy of the description.
 //! - `nodes`, `checks` and `files` render everything else from those two, with `template`.
-//! - [`init`] writes a new folder, and `convert` adds a description to a folder of version 1.0.0.
+//! - [`init`] writes a new folder.
 //! - [`apply`] makes the machines match the description.
 
 pub(crate) mod apply;
 mod backup;
+mod backup_script;
 mod checks;
-mod convert;
 mod description;
 mod draft;
 mod error;

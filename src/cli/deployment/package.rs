@@ -7,7 +7,7 @@ use super::error::FolderError;
 
 #[derive(Clone, Debug)]
 pub(super) struct Package {
-    /// The Debian version, such as `1.2.0~rc.1-2`.
+    /// The Debian version, such as `2.0.0~rc.1-2`.
     pub version: String,
     /// The Debian architecture, such as `amd64`.
     pub architecture: String,
@@ -55,9 +55,10 @@ mod tests {
     #[test]
     fn the_program_has_neither_the_epoch_nor_the_revision() {
         for (debian, program) in [
-            ("1.1.0", "1.1.0"),
-            ("1.1.0-2", "1.1.0"),
-            ("1:1.2.0~rc.1-2~bpo12+1", "1.2.0-rc.1"),
+            ("1.3.0", "1.3.0"),
+            ("1.3.0-2", "1.3.0"),
+            ("2.0.0~dev", "2.0.0-dev"),
+            ("1:2.0.0~rc.1-2~bpo12+1", "2.0.0-rc.1"),
         ] {
             assert_eq!(program_version(debian), program);
         }

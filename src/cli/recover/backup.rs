@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use quorumlog_broker::import::resolved;
 use quorumlog_broker::node::recover::{self, Summary};
 use quorumlog_config::Config;
 use quorumlog_raft::offline::{Links, LogEnd, check_links};
@@ -95,14 +96,18 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
     let series = args.keep.map(|_| Series::open(to)).transpose()?;
     let begun_ms = Env::real().clock.wall_ms();
     let mut to = series.as_ref().map_or(to.into(), Series::incomplete);
-    check_space(args, from, &to).map_err(|error| match series {
+    let config = match &args.config {
+        Some(file) => load(file)?,
+        None => Config::parse("", "the defaults").map_err(CliError::of)?,
+    };
+    check_space(&config, args.link, from, &to).map_err(|error| match series {
         Some(_) => CliError::new(format!(
             "{error}. No rotation deletes the backups from before a recovery \
              (docs/guides/changes.md#backups-of-another-history)"
         )),
         None => error,
     })?;
-    let summary = transfer(args, from, &to)?;
+    let summary = transfer(from, &to, earlier_links(args)?.as_ref())?;
     let mut record = Record::new(end_of(from, &summary, is_running), host(args));
     let earlier = match &series {
         Some(series) => record.compare(&series.backups()?)?,
@@ -110,9 +115,8 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
     };
     record.store(&to)?;
     if let Some((series, keep)) = series.zip(args.keep) {
-        // After a return, version 1.2.0 needs this record to notice a loss of data.
-        record.store(to.parent().expect("a backup is in its series"))?;
-        to = series.add(&earlier.continued, begun_ms, keep.get())?;
+        to = series.add(begun_ms)?;
+        series.remove(earlier.outdated(keep))?;
     }
     if let Some(file) = &args.continues {
         record.advance(file)?;
@@ -124,7 +128,7 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
         );
     }
     // The new backup stays, or a clone could stop the backups of its original.
-    match earlier.check_length() {
+    match earlier.check_length(|dir| dir.display().to_string()) {
         Err(error) if args.keep.is_some() => return Err(error),
         Err(error) => eprintln!("warning: {error}"),
         Ok(()) => {}
@@ -173,7 +177,7 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
 }
 
 /// Returns the end of the backup `summary` of the data directory `from`.
-fn end_of(from: &Path, summary: &Summary, is_running: Option<bool>) -> LogEnd {
+pub(super) fn end_of(from: &Path, summary: &Summary, is_running: Option<bool>) -> LogEnd {
     let log = &summary.log;
     let read = || LogEnd::of(&*Env::real().files, from, &log.identity.group, log.last);
     let mut end = read();
@@ -206,51 +210,62 @@ fn check_node(address: &str) -> Result<(), CliError> {
     )))
 }
 
-fn transfer(args: &BackupArgs, from: &Path, to: &Path) -> Result<Summary, CliError> {
+/// Returns the files that a linked backup need not read, or `None` for a full copy.
+fn earlier_links(args: &BackupArgs) -> Result<Option<Links>, CliError> {
+    let read = |file: &PathBuf| Links::read(&*Env::real().files, file).map_err(CliError::of);
+    let links = args.earlier_links.as_ref().map(read).transpose()?;
+    Ok(args.link.then(|| links.unwrap_or_default()))
+}
+
+/// Writes a verified backup. With the `links` of an earlier backup, it is a linked backup.
+pub(super) fn transfer(from: &Path, to: &Path, links: Option<&Links>) -> Result<Summary, CliError> {
     // A target inside the source is found by its path.
     let [from, to] = &[from, to].map(resolved);
     let env = Env::real();
     let progress = &mut ProgressLine::of_log("copying");
-    if !args.link {
-        return recover::backup(&env, from, to, progress).map_err(failed);
+    match links {
+        Some(earlier) => recover::linked_backup(&env, from, to, earlier, progress),
+        None => recover::backup(&env, from, to, progress),
     }
-    let earlier = match &args.earlier_links {
-        Some(file) => Links::read(&*env.files, file).map_err(CliError::of)?,
-        None => Links::default(),
-    };
-    recover::linked_backup(&env, from, to, &earlier, progress).map_err(failed)
-}
-
-/// Returns an absolute path without symbolic links. Its last component need not exist.
-fn resolved(path: &Path) -> PathBuf {
-    let of_parent = || {
-        let absolute = std::path::absolute(path).ok()?;
-        let parent = absolute.parent()?.canonicalize().ok()?;
-        Some(parent.join(absolute.file_name()?))
-    };
-    let found = path.canonicalize().ok().or_else(of_parent);
-    found.unwrap_or_else(|| path.into())
+    .map_err(failed)
 }
 
 /// Checks that the backup fits. On the node's own disk, it must also respect the node's limits.
-fn check_space(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
+pub(super) fn check_space(
+    config: &Config,
+    is_linked: bool,
+    from: &Path,
+    to: &Path,
+) -> Result<(), CliError> {
     let device = |path: &Path| {
         let path = std::path::absolute(path).ok()?;
         path.ancestors()
             .find_map(|dir| Some(dir.metadata().ok()?.dev()))
     };
-    let config = match &args.config {
-        Some(file) => load(file)?,
-        None => Config::parse("", "the defaults").map_err(CliError::of)?,
-    };
     let is_shared = [device(from), device(&from.join("log"))].contains(&device(to));
     let files = &*Env::real().files;
-    let demand = match args.link {
+    let demand = match is_linked {
         // Only the newest segments are copied.
-        true => Demand::of_log(&config, 0),
+        true => Demand::of_log(config, 0),
         false => Demand::of_copy(files, from),
     };
     demand
-        .check(files, to, is_shared.then_some(&config))
+        .check(files, to, is_shared.then_some(config))
         .map_err(CliError::of)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_inside_the_source_is_found_behind_links_and_missing_directories() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = dir.path().canonicalize().unwrap().join("store");
+        std::fs::create_dir(&store).unwrap();
+        std::os::unix::fs::symlink(&store, dir.path().join("link")).unwrap();
+        for target in ["store/a/b", "link/a/b", "missing/../link/a/b"] {
+            assert_eq!(resolved(&dir.path().join(target)), store.join("a/b"));
+        }
+    }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use quorumlog_raft::log::{base_name, identity_of};
@@ -15,9 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::CliError;
 
-/// The file with the [`Record`] of a backup. Version 1.2.0 gave it this name in a snapshot of restic.
-/// For full copies, it kept only the record of the newest one, in their parent.
-const FILE: &str = "newest";
+/// The file with the [`Record`] of a backup. Full copies without this file share one in their
+/// parent, which is the record of the newest of them.
+pub(super) const FILE: &str = "newest";
 
 /// The origin of a backup. Its file has one line of JSON.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -46,18 +47,25 @@ pub(super) struct Earlier {
 }
 
 impl Earlier {
+    /// Returns the backups to delete, so that `keep` of this history remain with the new backup.
+    /// The new backup is no candidate, because it need not have the latest time after a clock step.
+    pub fn outdated(&self, keep: NonZeroUsize) -> &[PathBuf] {
+        &self.continued[..self.continued.len().saturating_sub(keep.get() - 1)]
+    }
+
     /// Fails if the log has become shorter. A group that was rolled back looks healthy, so nothing
-    /// else would report that loss.
-    pub fn check_length(&self) -> Result<(), CliError> {
-        match self.longer.last() {
-            Some(dir) => Err(CliError::new(format!(
-                "the new backup has fewer entries than {}, so the group has lost messages, or a \
-                 clone uses this storage. Restore or salvage that backup before you remove it \
-                 (docs/guides/changes.md#backups-of-another-history)",
-                dir.display()
-            ))),
-            None => Ok(()),
+    /// else would report that loss. The error calls each longer backup by its `name`.
+    pub fn check_length(&self, name: impl Fn(&Path) -> String) -> Result<(), CliError> {
+        if self.longer.is_empty() {
+            return Ok(());
         }
+        let names: Vec<_> = self.longer.iter().map(|dir| name(dir)).collect();
+        Err(CliError::new(format!(
+            "the new backup has fewer entries than {}, so the group has lost messages, or a clone \
+             uses this storage. Restore or salvage such a backup before you remove it \
+             (docs/guides/changes.md#backups-of-another-history)",
+            names.join(", ")
+        )))
     }
 }
 
@@ -78,7 +86,7 @@ impl Record {
         if dir.join(FILE).try_exists().ok()? {
             return read(&dir.join(FILE)).ok()?;
         }
-        // An earlier version has taken this copy. The record of its newest copy bounds the others.
+        // This copy has no record of its own. The shared record bounds all such copies.
         let mut end = LogEnd::unrecorded(identity_of(dir)?.group, None);
         if let Some(Record { end: newest, .. }) = read(&dir.with_file_name(FILE)).ok()? {
             if base_name(&newest.group) == base_name(&end.group) {
@@ -105,14 +113,14 @@ impl Record {
     /// nothing else would report that loss. Also fails if no record is readable.
     pub(super) fn compare(&mut self, backups: &[PathBuf]) -> Result<Earlier, CliError> {
         let mut known = Vec::new();
-        let mut earlier = Earlier::default();
+        let mut unknown = Vec::new();
         for dir in backups {
             match Record::of_backup(dir) {
                 Some(record) => known.push((dir.clone(), record)),
-                None => earlier.other_histories.push(dir.clone()),
+                None => unknown.push(dir.clone()),
             }
         }
-        // The caller replaces the record in the parent, from which these records follow.
+        // These records follow from the shared record, which a run of version 1.3.0 replaces.
         for (dir, record) in known.iter().filter(|(dir, _)| !dir.join(FILE).exists()) {
             record.store(dir)?;
         }
@@ -124,9 +132,9 @@ impl Record {
                 dir.display()
             )));
         }
-        // An empty file keeps a backup unknown. The next record in the parent would adopt it.
-        let unknown = earlier.other_histories.iter().map(|dir| dir.join(FILE));
-        for file in unknown.filter(|file| file.try_exists().is_ok_and(|exists| !exists)) {
+        // An empty file keeps a backup unknown. A new shared record would adopt it.
+        let files = unknown.iter().map(|dir| dir.join(FILE));
+        for file in files.filter(|file| file.try_exists().is_ok_and(|exists| !exists)) {
             replace(&file, &[])?;
         }
         let ends = known.iter().map(|(_, record)| &record.end);
@@ -143,6 +151,16 @@ impl Record {
             end.is_proven() && end.last_entry > self.end.last_entry && end.continues(&self.end)
         };
         self.ahead = ends.filter(is_ahead).cloned().collect();
+        Ok(self.classify(known, unknown))
+    }
+
+    /// Sorts the backups with a `known` record and the `unknown` backups by their relation to this
+    /// backup. Only a backup that this pure function calls continued can be deleted by a rotation.
+    fn classify(&self, mut known: Vec<(PathBuf, Record)>, unknown: Vec<PathBuf>) -> Earlier {
+        let mut earlier = Earlier {
+            other_histories: unknown,
+            ..Earlier::default()
+        };
         // After a clock step, the times of the backups are out of order.
         known.sort_by_key(|(_, record)| record.end.last_entry);
         // A clone continues all backups of an idle original, so each host keeps its newest one.
@@ -158,7 +176,7 @@ impl Record {
                 false => earlier.other_histories.insert(0, dir),
             }
         }
-        Ok(earlier)
+        earlier
     }
 
     /// Durably replaces the record in `file`. A missing or empty file accepts every log.
@@ -261,6 +279,38 @@ pub(super) mod tests {
         ] {
             let expected = expected.map(|ids| ids.map(String::from));
             assert_eq!(compare(backups), expected, "{backups:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_oldest_backups_that_the_new_backup_continues_are_outdated() {
+        // A backup is `GROUP/HOST/LAST_ENTRY`, and the new backup is `g/a/9`.
+        let parse = |name: &str| {
+            let [group, host, last_entry] = name.split('/').collect::<Vec<_>>()[..] else {
+                panic!("{name} is no backup");
+            };
+            let mut record = record(group, 1);
+            record.end.last_entry = last_entry.parse().unwrap();
+            record.host = Some(host.into());
+            (PathBuf::from(name), record)
+        };
+        for (backups, keep, expected) in [
+            ("", 1, ""),
+            ("g/a/1 g/a/2", 3, ""),
+            ("g/a/1 g/a/2 g/a/3", 3, "g/a/1"),
+            ("g/a/1 g/a/9", 1, "g/a/1 g/a/9"),
+            // The clock has stepped back between the first two.
+            ("g/a/5 g/a/2 g/a/7", 3, "g/a/2"),
+            // The other backups neither go, nor count towards `keep`.
+            ("g/a/1 g.recovered-1/a/2 g/a/10 g/b/3", 2, ""),
+            ("g/a/1 g.recovered-1/a/2 g/a/10 g/b/3", 1, "g/a/1"),
+            ("g/b/1 g/b/2", 1, "g/b/1"),
+        ] {
+            let known = backups.split_whitespace().map(parse).collect();
+            let earlier = parse("g/a/9").1.classify(known, vec!["unknown".into()]);
+            let expected: Vec<_> = expected.split_whitespace().map(PathBuf::from).collect();
+            let outdated = earlier.outdated(keep.try_into().unwrap());
+            assert_eq!(outdated, expected, "{backups}, keep {keep}");
         }
     }
 

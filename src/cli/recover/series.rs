@@ -1,4 +1,5 @@
-//! A directory of full backups that are named after their start, as `backup --keep` writes it.
+//! A directory of full backups that are named after their start, as `backup --keep` and the
+//! scheduled backup write it.
 //!
 //! Only a verified backup gets such a name, so a failure never deletes a backup. Several histories
 //! may write to the directory, and each deletes only its own backups.
@@ -8,10 +9,11 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 
 use crate::error::CliError;
 
-/// The script of `apply` uses the same names.
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%SZ";
 const INCOMPLETE: &str = "incomplete";
 
@@ -33,6 +35,17 @@ impl Series {
                 dir.display()
             )),
         })?;
+        Series::of_locked(dir, lock)
+    }
+
+    /// Like [`Series::open`], but waits for another writer. Fails if `dir` does not exist.
+    pub(super) fn wait_for(dir: &Path) -> Result<Series, CliError> {
+        let lock = File::create(dir.join("lock")).map_err(cannot_write(dir))?;
+        lock.lock().map_err(cannot_write(dir))?;
+        Series::of_locked(dir, lock)
+    }
+
+    fn of_locked(dir: &Path, lock: File) -> Result<Series, CliError> {
         let series = Series {
             dir: dir.into(),
             _lock: lock,
@@ -53,14 +66,9 @@ impl Series {
         backups_in(&self.dir).map_err(cannot_write(&self.dir))
     }
 
-    /// Names the verified backup in [`Self::incomplete`] after `begun_ms`, a Unix time. Then deletes
-    /// the first backups of `continued` until `keep` remain. Returns the path of the new backup.
-    pub(super) fn add(
-        &self,
-        continued: &[PathBuf],
-        begun_ms: i64,
-        keep: usize,
-    ) -> Result<PathBuf, CliError> {
+    /// Durably names the verified backup in [`Self::incomplete`] after `begun_ms`, a Unix time.
+    /// Returns its new path.
+    pub(super) fn add(&self, begun_ms: i64) -> Result<PathBuf, CliError> {
         let path = |ms| {
             let begun = Timestamp::from_millisecond(ms).unwrap_or_default();
             self.dir.join(begun.strftime(NAME_FORMAT).to_string())
@@ -68,30 +76,36 @@ impl Series {
         // The schedule of another history may have begun in the same second.
         let mut names = (begun_ms..).step_by(1000).map(path);
         let newest = names.find(|name| !name.exists()).expect("a name is free");
-        self.rotate(&newest, continued, keep)
+        fs::rename(self.incomplete(), &newest)
+            .and_then(|()| File::open(&self.dir)?.sync_all())
             .map_err(cannot_write(&self.dir))?;
         Ok(newest)
     }
 
-    fn rotate(&self, newest: &Path, continued: &[PathBuf], keep: usize) -> io::Result<()> {
-        fs::rename(self.incomplete(), newest)?;
-        File::open(&self.dir)?.sync_all()?;
-        // After a clock step, the newest backup need not have the highest name.
-        for old in continued.iter().rev().skip(keep - 1) {
-            fs::rename(old, self.incomplete())?;
-            fs::remove_dir_all(self.incomplete())?;
+    /// Deletes `backups`. Each loses its name first, so that no partly deleted backup has one.
+    pub(super) fn remove(&self, backups: &[PathBuf]) -> Result<(), CliError> {
+        for backup in backups {
+            fs::rename(backup, self.incomplete())
+                .and_then(|()| fs::remove_dir_all(self.incomplete()))
+                .map_err(cannot_write(&self.dir))?;
         }
         Ok(())
     }
+}
+
+/// Returns the Unix time in the name of a backup, in seconds, or `None` for any other name.
+pub(super) fn start_of(backup: &Path) -> Option<i64> {
+    let time = DateTime::strptime(NAME_FORMAT, backup.file_name()?.as_encoded_bytes()).ok()?;
+    Some(Offset::UTC.to_timestamp(time).ok()?.as_second())
 }
 
 /// Returns the paths of the backups in `dir`, oldest first.
 pub(super) fn backups_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut backups = Vec::new();
     for entry in dir.read_dir()? {
-        let name = entry?.file_name();
-        if jiff::civil::DateTime::strptime(NAME_FORMAT, name.as_encoded_bytes()).is_ok() {
-            backups.push(dir.join(name));
+        let path = entry?.path();
+        if start_of(&path).is_some() {
+            backups.push(path);
         }
     }
     backups.sort();
@@ -119,7 +133,9 @@ mod tests {
         fs::create_dir_all(series.incomplete().join("log")).unwrap();
         record.store(&series.incomplete())?;
         let earlier = record.clone().compare(&series.backups()?)?;
-        series.add(&earlier.continued, second * 1000, 2)
+        let newest = series.add(second * 1000)?;
+        series.remove(earlier.outdated(2.try_into().unwrap()))?;
+        Ok(newest)
     }
 
     fn add(dir: &Path, second: i64) -> PathBuf {

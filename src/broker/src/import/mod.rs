@@ -38,6 +38,7 @@ use self::queues::Queues;
 pub use self::report::{Progress, QueueReport, RecordCounts, Report};
 use self::source::Source;
 pub use self::source::conf::load_conf;
+pub use self::source::resolved;
 use self::target::{Discard, Sink, Target};
 
 /// The parameters of an import.

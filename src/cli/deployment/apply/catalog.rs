@@ -15,6 +15,7 @@ use quorumlog_store::space::{Demand, SpaceError};
 use super::error::{ApplyError, RestoreError};
 use super::fencing::Addresses;
 use super::machines::{Host, Machines, Script};
+use super::versions;
 use crate::deployment::files::{HostFiles, host_files};
 use crate::deployment::folder::Folder;
 use crate::deployment::nodes::{Group, Node};
@@ -106,7 +107,7 @@ impl fmt::Display for Backup {
         let time = self.time();
         write!(out, "{time} ({}, id {}, ", HumanBytes(self.bytes), self.id)?;
         match &self.record {
-            // Version 1.2.0 recorded no host.
+            // The voters identify a backup whose record names no host.
             Some(Record {
                 end, host: None, ..
             }) if !self.voters.is_empty() => {
@@ -133,14 +134,27 @@ pub(super) fn storage_files(folder: &Folder, group: &Group) -> Result<HostFiles,
     Ok(files)
 }
 
-/// Shows and returns the backups of `group` that the observed `host` finds, oldest first.
-pub(super) fn list(
+/// Like [`storage_files`], for a described `host`, whose version a run may change.
+pub(super) fn storage_files_of(
     folder: &Folder,
     group: &Group,
+    host: &Host,
+) -> Result<HostFiles, RestoreError> {
+    let mut files = storage_files(folder, group)?;
+    versions::use_former_script(&mut files, group, host, folder.version());
+    versions::use_new_program(&mut files, host, folder.version());
+    Ok(files)
+}
+
+/// Shows and returns the backups of `group`, oldest first. The observed `host` finds them with the
+/// `files` of the storage.
+pub(super) fn list(
+    group: &Group,
     host: &str,
+    files: &HostFiles,
     machines: &mut dyn Machines,
 ) -> Result<Vec<Backup>, ApplyError> {
-    let listing = machines.run(host, Script::Backups, &storage_files(folder, group)?)?;
+    let listing = machines.run(host, Script::Backups, files)?;
     let mut backups: Vec<_> = listing.lines().filter_map(Backup::parse).collect();
     backups.sort_by_key(|backup| backup.begun);
     let name = &group.description.name;

@@ -16,13 +16,13 @@ pub(super) struct Decisions {
     pub replace: Vec<String>,
     /// Stop calling these addresses, whose old data directories can no longer start
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["render_only", "convert"])]
+    #[arg(conflicts_with = "render_only")]
     pub dismiss: Vec<String>,
     /// Restart all nodes, one at a time
-    #[arg(long, conflicts_with_all = ["no_start", "render_only", "convert"])]
+    #[arg(long, conflicts_with_all = ["no_start", "render_only"])]
     pub restart: bool,
     /// Reboot all machines, one at a time
-    #[arg(long, conflicts_with_all = ["restart", "no_start", "render_only", "convert"])]
+    #[arg(long, conflicts_with_all = ["restart", "no_start", "render_only"])]
     pub reboot: bool,
     /// Restart without maintenance if a group is not healthy, or has no failover. A node that a
     /// writable group of three or more voters needs keeps running

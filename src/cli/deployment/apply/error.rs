@@ -1,5 +1,6 @@
 //! The reasons why a run is refused, or ends early.
 
+use quorumlog_api::version::OLDEST_PEER;
 use quorumlog_store::space::SpaceError;
 
 use super::machines::HostError;
@@ -110,25 +111,17 @@ pub(super) enum ApplyError {
     )]
     FixedMembers(String),
     #[error(
-        "{0} runs version 1.0.0, which takes no new peers. Upgrade first, or follow \
-         docs/guides/runbooks.md#add-or-remove-a-voter"
+        "{owner} has version {version}, and this command works only with {OLDEST_PEER} or later. \
+         Upgrade to {OLDEST_PEER} first, with that version's program. Or stop all nodes of the \
+         group, and name a later `package`. See docs/guides/upgrades.md#from-an-earlier-release"
     )]
-    CannotReload(String),
+    TooOld { owner: String, version: String },
     #[error(
-        "version {0} would delete the unread messages of protected consumer groups. Find them with \
-         `quorumlog group list`, and release each with `quorumlog group update GROUP keep.unread=-`"
+        "{host} has no backup script that version {version} can run with the present `backup` of \
+         cluster.yaml. Restore the earlier `backup`, or run this command with the program of \
+         version {version}, which writes that script. To upgrade instead, name a later `package`"
     )]
-    EndsProtection(String),
-    #[error(
-        "version {0} would delete the unread messages of protected consumer groups, and no node \
-         reports whether there are any. Start the nodes first, or confirm with --allow-deletion"
-    )]
-    MayEndProtection(String),
-    #[error(
-        "with version {0}, every backup to a repository would fail. Replace `repository` by \
-         `directory` in cluster.yaml, for full copies, or use a later version"
-    )]
-    EndsBackups(String),
+    NoFormerScript { host: String, version: String },
     #[error(
         "the id of {0} belongs or belonged to another machine. Give the new machine an unused id"
     )]

@@ -11,6 +11,10 @@ use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles};
 use crate::deployment::revision::Revision;
 
+/// An empty file among the files of a step. The step then runs the program of the description's
+/// package, which the host has not installed.
+pub(super) const NEW_PACKAGE: &str = "new-package";
+
 /// A step of the script `install`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -106,6 +110,12 @@ pub(super) struct Host {
     pub revision: Option<Revision>,
     /// The version of the installed Debian package.
     pub package: Option<String>,
+    /// The version of the installed program, which need not come from a package.
+    pub program: Option<String>,
+    /// The version of the running node.
+    pub running_program: Option<String>,
+    /// The backup script of version 1.3.0, which the host has kept at its upgrade.
+    pub former_script: Option<String>,
     /// The id of the backup for which a restore has cleared the host, until the group is healthy.
     pub restore: Option<String>,
     /// The path to which that restore has renamed the earlier data, while the data is there.

@@ -1,7 +1,7 @@
 //! `quorumlog apply`: makes the machines match the description.
 //!
-//! `survey` observes, `rules` and `plan` decide, and `execute` acts. A `run` keeps no state of
-//! its own, so the next run continues after any interruption.
+//! `survey` observes, `rules`, `versions` and `plan` decide, and `execute` acts. A `run` keeps no
+//! state of its own, so the next run continues after any interruption.
 
 mod catalog;
 mod certificate;
@@ -22,6 +22,7 @@ mod step;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -34,7 +35,6 @@ pub(crate) use self::restore::RestoreArgs;
 use self::run::{Options, apply};
 use self::ssh::Ssh;
 use super::checks::checked_groups;
-use super::convert::convert;
 use super::files;
 use super::folder::{Folder, PROMETHEUS_PASSWORD};
 use crate::client::{Identity, connector};
@@ -51,20 +51,12 @@ pub(crate) struct ApplyArgs {
     /// Only update the files in the directory, for other deployment tools
     #[arg(long, conflicts_with = "dry_run")]
     render_only: bool,
-    /// Only add a description to a directory of version 1.0.0
-    #[arg(long, conflicts_with_all = ["dry_run", "render_only", "renew_certificate"])]
-    convert: bool,
     #[command(flatten)]
     options: Options,
 }
 
 pub(crate) fn run(args: &ApplyArgs, client_config: Option<PathBuf>) -> CliResult {
     let dir = args.dir.display();
-    if args.convert {
-        convert(&args.dir).map_err(CliError::of)?;
-        println!("wrote {dir}/cluster.yaml. Read it, and then run: {dir}/deploy --dry-run");
-        return Ok(ExitCode::SUCCESS);
-    }
     let mut folder = Folder::open(&args.dir).map_err(CliError::of)?;
     let groups = checked_groups(&folder).map_err(CliError::of)?;
     folder

@@ -31,6 +31,7 @@ use super::machines::{Fact, FileOrigin, Host, Script};
 use super::rules::{self, differences, joins};
 use super::step::{Action, Loaded, Step};
 use super::survey::{RETIRED_IDS, Rendered, Survey, Target};
+use super::versions;
 use crate::deployment::description;
 use crate::deployment::draft::{Draft, properties};
 use crate::deployment::files::{
@@ -73,13 +74,13 @@ pub(super) fn plan(
     let mut phases: [Vec<Step>; PHASES] = Default::default();
     let mut is_partial = false;
     for (group, survey) in surveys.iter().enumerate() {
+        versions::check_age(survey, package)?;
+        versions::check_return(survey, package)?;
         rules::check_files(survey, decisions)?;
         if let Some(package) = &folder.package {
             rules::check_package(survey, package)?;
         }
-        rules::check_protection(survey, package, decisions)?;
-        rules::check_backups(survey, package)?;
-        let keys = rules::deleting_keys(survey, package).join(", ");
+        let keys = rules::deleting_keys(survey).join(", ");
         if !keys.is_empty() {
             let group = survey.wanted.group.description.name.clone();
             if !decisions.allow_deletion {
@@ -396,6 +397,8 @@ impl<'a> Planner<'a> {
         for node in nodes {
             if self.must_roll(node) {
                 self.roll(wanted, node);
+                // A new backup may have waited for the package.
+                self.serve(wanted, node);
             }
         }
         self.verify();
@@ -595,13 +598,10 @@ impl<'a> Planner<'a> {
         host.has(Fact::Runs) && keys.iter().any(may_lack)
     }
 
-    /// Returns the keys that the node takes on a reload. The signal would end version 1.0.0.
+    /// Returns the keys that the node takes on a reload. A silent member could not confirm any.
     fn reloaded_keys(&self, node: &Node) -> Vec<&'static str> {
         let target = Target::of(node);
-        let report = self.survey.observed.report_of(&target);
-        if report.map_or(!joins(self.survey, &target), |report| {
-            report.configured_peers.is_empty()
-        }) {
+        if self.survey.observed.report_of(&target).is_none() && !joins(self.survey, &target) {
             return Vec::new();
         }
         let started_with = properties(&self.hosts[&node.host].started_with);
@@ -628,16 +628,17 @@ impl<'a> Planner<'a> {
     }
 
     fn lacks_package(&self, host: &Host) -> bool {
-        self.package.is_some() && self.package != host.package.as_deref()
+        versions::missing(host, self.package).is_some()
     }
 
     fn install(&mut self, rendered: &Rendered, node: &Node) {
-        if let Some(version) = self
-            .package
-            .filter(|_| self.lacks_package(&self.hosts[&node.host]))
-        {
+        if let Some(version) = versions::missing(&self.hosts[&node.host], self.package) {
+            if versions::breaks_backup(&self.hosts[&node.host], version) {
+                self.copy(node, self.files(rendered, node));
+            }
             let host = self.host(node);
             host.facts.insert(Fact::RunsReplacedBinary);
+            host.program = Some(program_version(version));
             let earlier = host.package.replace(version.to_string());
             let details = vec![format!(
                 "{} -> {version}",
@@ -655,6 +656,7 @@ impl<'a> Planner<'a> {
     fn files(&self, rendered: &Rendered, node: &Node) -> HostFiles {
         let observed = &self.survey.observed;
         let mut files = rendered.files[&node.host].clone();
+        versions::defer_backup(&mut files, &self.hosts[&node.host]);
         if observed.report.is_some() || self.has(node, Fact::HasStore) {
             files.remove(ADMIN_FILE);
         }
@@ -765,7 +767,9 @@ impl<'a> Planner<'a> {
     fn on_all(&mut self, step: Script) {
         let wanted = &self.survey.wanted;
         for node in &wanted.group.nodes {
-            self.push(node, Action::Run(step, wanted.files_to_verify(&node.host)));
+            let mut files = wanted.files_to_verify(&node.host);
+            versions::use_new_program(&mut files, &self.hosts[&node.host], self.package);
+            self.push(node, Action::Run(step, files));
         }
     }
 

@@ -59,7 +59,8 @@ impl Rehearsal {
         if state.has(Fact::Runs) || state.has(Fact::HasStore) || state.restore.is_some() {
             return Err(RestoreError::NotSpare(host.into()).into());
         }
-        let backups = catalog::list(folder, group, host, machines)?;
+        let mut files = catalog::storage_files(folder, group)?;
+        let backups = catalog::list(group, host, &files, machines)?;
         let backup = catalog::choose(&backups, wanted, name)?;
         let draft = configuration(catalog::scheduled_node(group)?, host);
         let config = draft.parse()?;
@@ -68,7 +69,6 @@ impl Rehearsal {
             let fits = backup.check_space(&state, DIR, &config);
             fits.map_err(|cause| RestoreError::NoRoomToRehearse(host.into(), cause))?;
         }
-        let mut files = catalog::storage_files(folder, group)?;
         files.extend(new_secrets(host)?);
         let text = format!("{}securityDir={DIR}/{NODE}\n", draft.text);
         files.insert(BROKER_CONF.into(), text);

@@ -26,7 +26,7 @@ use crate::deployment::checks::checked_groups;
 use crate::deployment::description::{self, bracketed, host_of};
 use crate::deployment::draft::Draft;
 use crate::deployment::files::{BROKER_CONF, HostFiles};
-use crate::deployment::folder::{self, Folder, HOSTS};
+use crate::deployment::folder::{self, Folder};
 use crate::deployment::nodes::{DATA_DIR, Group, Node};
 use crate::error::CliError;
 
@@ -124,8 +124,8 @@ fn list(groups: &[Group], folder: &Folder, machines: &mut dyn Machines) -> Resul
             continue;
         }
         let host = &catalog::scheduled_node(group)?.host;
-        machines.observe(host)?;
-        catalog::list(folder, group, host, machines)?;
+        let files = catalog::storage_files_of(folder, group, &machines.observe(host)?)?;
+        catalog::list(group, host, &files, machines)?;
     }
     Ok(())
 }
@@ -218,9 +218,10 @@ fn prepare(
         let group = surveys.len();
         let name = survey.wanted.group.description.name.clone();
         let target = Target::of(restoring_node(&survey)?);
-        let backups = catalog::list(folder, &survey.wanted.group, &target.host, machines)?;
-        let chosen = catalog::choose(&backups, args.backup.as_deref(), &name);
         let host = &survey.observed.hosts[&target.host];
+        let files = catalog::storage_files_of(folder, &survey.wanted.group, host)?;
+        let backups = catalog::list(&survey.wanted.group, &target.host, &files, machines)?;
+        let chosen = catalog::choose(&backups, args.backup.as_deref(), &name);
         // The restored group may have taken a newer backup since.
         let is_chosen = |id: &&String| {
             args.backup.is_none() || chosen.as_ref().is_ok_and(|backup| backup.id == **id)
@@ -322,7 +323,7 @@ fn old_members(folder: &Folder, survey: &Survey, backup: &Backup) -> Result<Addr
     let mut members = folder.fenced(name)?;
     members.extend(backup.voters.iter().cloned());
     members.extend(fencing::on_hosts(survey));
-    let rendered = folder.host_folders(HOSTS).into_iter();
+    let rendered = folder.host_folders().into_iter();
     let rendered = rendered.filter_map(|host| folder::read(&host.join(BROKER_CONF)).ok());
     let installed = survey.observed.hosts.values();
     let installed = installed.map(|host| host.file(BROKER_CONF).to_string());

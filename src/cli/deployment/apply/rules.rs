@@ -15,7 +15,7 @@ use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF, SERVER_KEY};
 use crate::deployment::folder::Folder;
 use crate::deployment::nodes::{DATA_DIR, Node};
-use crate::deployment::package::{Package, program_version};
+use crate::deployment::package::Package;
 use crate::deployment::revision::{self, Revision};
 
 const NAMES: &str = "broker-groups.md#add-a-group";
@@ -161,61 +161,13 @@ pub(super) fn check_package(survey: &Survey, package: &Package) -> Result<(), Ap
     Ok(())
 }
 
-/// Fails if a return to the version `package` would, or could, end the protection of unread messages.
-pub(super) fn check_protection(
-    survey: &Survey,
-    package: Option<&str>,
-    decisions: &Decisions,
-) -> Result<(), ApplyError> {
-    let Some(older) = package.filter(|version| precedes_1_2(version)) else {
-        return Ok(());
-    };
-    let Some(report) = &survey.observed.report else {
-        let may_protect = survey.observed.hosts.values().any(|host| {
-            host.has(Fact::HasData) && !host.package.as_deref().is_none_or(precedes_1_2)
-        });
-        return match may_protect && !decisions.allow_deletion {
-            true => Err(ApplyError::MayEndProtection(older.into())),
-            false => Ok(()),
-        };
-    };
-    let mut nodes = report.members.iter().flat_map(|member| &member.report);
-    match nodes.any(|node| node.protection.groups > 0) {
-        true => Err(ApplyError::EndsProtection(older.into())),
-        false => Ok(()),
-    }
-}
-
-/// Fails if the backups go to a repository, and the group will run a version that cannot send them.
-pub(super) fn check_backups(survey: &Survey, package: Option<&str>) -> Result<(), ApplyError> {
-    let backup = survey.wanted.group.description.backup.as_ref();
-    let has_repository = backup.is_some_and(|backup| backup.repository.is_some());
-    let hosts = survey.observed.hosts.values();
-    let mut versions = hosts.filter_map(|host| package.or(host.package.as_deref()));
-    match versions.find(|version| has_repository && precedes_1_2(version)) {
-        Some(older) => Err(ApplyError::EndsBackups(older.into())),
-        None => Ok(()),
-    }
-}
-
-/// Returns whether a version lacks protected groups, kept dead letters and linked backups.
-fn precedes_1_2(version: &str) -> bool {
-    let version = program_version(version);
-    ["1.0.", "1.1."].iter().any(|old| version.starts_with(old))
-}
-
 /// Returns the keys by which the group would delete messages that it keeps now.
-pub(super) fn deleting_keys(survey: &Survey, package: Option<&str>) -> Vec<&'static str> {
+pub(super) fn deleting_keys(survey: &Survey) -> Vec<&'static str> {
     let configs = survey.wanted.group.nodes.iter().map(|node| &node.config);
     let limits = survey.observed.retention.as_ref();
-    let Some((present, mut wanted)) = limits.zip(retention::of_group(configs)) else {
+    let Some((present, wanted)) = limits.zip(retention::of_group(configs)) else {
         return Vec::new();
     };
-    let mut hosts = survey.observed.hosts.values();
-    let installs = hosts.any(|host| host.package.as_deref() != package);
-    if installs && package.is_some_and(precedes_1_2) {
-        wanted.dead_letters = 0;
-    }
     retention::tightened(present, &wanted)
 }
 
@@ -516,9 +468,6 @@ fn check_survivors(survey: &Survey, nodes: &[Target]) -> Result<(), ApplyError> 
         let report = observed
             .report_of(node)
             .ok_or_else(|| ApplyError::Down(node.to_string()))?;
-        if report.configured_peers.is_empty() {
-            return Err(ApplyError::CannotReload(node.to_string()));
-        }
         survivors += usize::from(!report.needs_resync);
     }
     let members = observed.report.iter().flat_map(|report| &report.members);

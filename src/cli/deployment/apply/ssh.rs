@@ -20,7 +20,7 @@ use quorumlog_protocol::access::Secret;
 use quorumlog_protocol::access::wire::{self, AclInfo, EntryInfo, PolicyInfo, UserInfo};
 use serde_json::json;
 
-use super::machines::{Change, Fact, Host, HostError, Machines, Script};
+use super::machines::{Change, Fact, Host, HostError, Machines, NEW_PACKAGE, Script};
 use crate::client::{RequestError, call_with, group_report};
 use crate::deployment::draft::properties;
 use crate::deployment::files::{HostFiles, install_script};
@@ -156,6 +156,9 @@ fn parse(output: &str) -> Option<Host> {
             ["set-aside", path] => host.set_aside = Some(path.to_string()),
             ["restore-log", text] => host.restore_log = decode(text)?,
             ["installed", version] => host.package = Some(version.to_string()),
+            ["program", version] => host.program = Some(version.to_string()),
+            ["running-program", version] => host.running_program = Some(version.to_string()),
+            ["former-script", text] => host.former_script = decode(text),
             ["last-installed", text] => host.last_installed = decode(text),
             ["started-with", text] => host.started_with = decode(text)?,
             [origin @ ("recorded" | "edited" | "unrecorded"), name, text] => {
@@ -293,7 +296,7 @@ impl Machines for Ssh {
     }
 
     fn run(&mut self, host: &str, step: Script, files: &HostFiles) -> Result<String, HostError> {
-        if step == Script::Package {
+        if step == Script::Package || files.contains_key(NEW_PACKAGE) {
             self.upload_package(host)?;
         }
         let name = json!(step);

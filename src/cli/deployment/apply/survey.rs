@@ -10,12 +10,12 @@ use quorumlog_protocol::codes::response;
 use super::decisions::Decisions;
 use super::error::ApplyError;
 use super::machines::{Fact, FileOrigin, Host, HostError, Machines};
-use super::retention;
+use super::{retention, versions};
 use crate::deployment::checks::checked_groups;
 use crate::deployment::description::{NodeDescription, host_of, peer_entries};
 use crate::deployment::draft::properties;
-use crate::deployment::files::{ADMIN_FILE, HostFiles, SERVER_CERTIFICATE, host_files};
-use crate::deployment::folder::{self, FORMER_HOSTS, Folder};
+use crate::deployment::files::{ADMIN_FILE, HostFiles, host_files};
+use crate::deployment::folder::Folder;
 use crate::deployment::nodes::{Group, Node};
 
 /// The host's file with the ids of all members that have left the group.
@@ -77,6 +77,16 @@ pub(super) struct Rendered {
 }
 
 impl Rendered {
+    /// Adapts the files to the program that each of the `hosts` has after the run.
+    fn for_versions(mut self, hosts: &BTreeMap<String, Host>, package: Option<&str>) -> Rendered {
+        for (name, files) in &mut self.files {
+            if let Some(host) = hosts.get(name) {
+                versions::use_former_script(files, &self.group, host, package);
+            }
+        }
+        self
+    }
+
     /// Returns the files for the checks of a host, with the hosts that need not respond.
     pub fn files_to_verify(&self, host: &str) -> HostFiles {
         let mut files = self.files[host].clone();
@@ -250,8 +260,8 @@ pub(super) fn survey(
         .zip(observations);
     Ok(parts
         .map(|((wanted, interim), observed)| Survey {
-            wanted,
-            interim,
+            wanted: wanted.for_versions(&observed.hosts, folder.version()),
+            interim: interim.for_versions(&observed.hosts, folder.version()),
             observed,
         })
         .collect())
@@ -297,7 +307,7 @@ fn observe(
         if host.keys() == properties(text) {
             host.last_installed = None;
         }
-        edits.extend(edited_files(folder, name, &host).map(|file| (name.clone(), file.clone())));
+        edits.extend(edited_files(&host).map(|file| (name.clone(), file.clone())));
         hosts.insert(name.clone(), host);
     }
     let addresses = addresses(group);
@@ -360,23 +370,9 @@ fn observe_leaving(
     Ok(())
 }
 
-fn edited_files<'a>(
-    folder: &'a Folder,
-    name: &'a str,
-    host: &'a Host,
-) -> impl Iterator<Item = &'a String> {
-    let is_former = move |file: &str| {
-        let former = folder::read(&folder.path(format!("{FORMER_HOSTS}/{name}/{file}")));
-        // The former certificate is a link to the present one, which may have been renewed.
-        former.is_ok_and(|text| text == host.file(file) || file == SERVER_CERTIFICATE)
-    };
-    let edited = host
-        .origins
-        .iter()
-        .filter(move |(file, origin)| match origin {
-            FileOrigin::Recorded => false,
-            FileOrigin::Edited => true,
-            FileOrigin::Unrecorded => !is_former(file),
-        });
+/// Returns the names of the files that this tool has not installed as they are.
+fn edited_files(host: &Host) -> impl Iterator<Item = &String> {
+    let origins = host.origins.iter();
+    let edited = origins.filter(|(_, origin)| **origin != FileOrigin::Recorded);
     edited.map(|(file, _)| file)
 }

@@ -9,7 +9,7 @@ pub(super) mod metadata;
 mod replica;
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use quorumlog_client::rocketmq::BrokerConf;
 use quorumlog_client::rocketmq::tables::Tables;
@@ -92,15 +92,18 @@ impl Source {
     }
 }
 
-/// Resolves the symbolic links in the part of `path` that exists.
-fn resolved(path: &Path) -> PathBuf {
-    let path = Path::new(".").join(path);
-    let resolve = |part: &Path| {
-        Some(
-            part.canonicalize()
-                .ok()?
-                .join(path.strip_prefix(part).ok()?),
-        )
-    };
-    path.ancestors().find_map(resolve).unwrap_or(path)
+/// Returns the absolute path that `path` has once its missing directories are created. The result
+/// has no symbolic links and no `..`, so its prefix shows whether it is inside another directory.
+pub fn resolved(path: &Path) -> PathBuf {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.into());
+    let mut result = PathBuf::new();
+    for component in absolute.components() {
+        if component == Component::ParentDir {
+            result.pop();
+        } else {
+            result.push(component);
+            result = result.canonicalize().unwrap_or(result);
+        }
+    }
+    result
 }

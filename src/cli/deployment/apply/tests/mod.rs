@@ -5,12 +5,13 @@ mod model;
 mod outages;
 mod restores;
 mod teams;
+mod versions;
 
 use std::time::Duration;
 
 use clap::Parser;
 
-use self::model::{FATAL, LOCKS_OUT, Model, OLD_VERSION};
+use self::model::{FATAL, LOCKS_OUT, Model};
 use super::machines::{Fact, FileOrigin, Machines, Script};
 use super::{ApplyArgs, apply};
 use crate::deployment::checks::checked_groups;
@@ -247,32 +248,9 @@ fn the_drills_take_their_commands_from_the_description() {
 }
 
 #[test]
-fn a_return_to_a_version_without_protected_groups_needs_their_release() {
-    let mut site = Site::running();
-    site.model.package = Some("1.1.0".into());
-    site.model.protection.groups = 1;
-    site.assert_refused("", "keep.unread=-");
-    site.model.protection.groups = 0;
-    site.apply("").unwrap();
-}
-
-#[test]
-fn a_stopped_group_returns_to_a_version_without_protected_groups_only_with_the_flag() {
-    let mut site = Site::running();
-    site.model.package = Some("1.2.0".into());
-    site.apply("").unwrap();
-    for host in [N0, N1, N2] {
-        site.model.stop(host);
-    }
-    site.model.package = Some("1.1.0".into());
-    site.assert_refused("", "no node reports whether");
-    site.apply("--allow-deletion").unwrap();
-}
-
-#[test]
 fn a_package_is_checked_before_the_first_step_and_may_have_a_revision() {
     let mut site = Site::running();
-    site.model.package = Some("1.2.0-2".into());
+    site.model.package = Some("2.0.0-2".into());
     site.architecture = "arm64";
     site.assert_refused("", "for arm64, but 10.9.0.1 has amd64");
     site.architecture = "amd64";
@@ -302,18 +280,6 @@ fn a_removed_machine_returns_under_a_new_id_without_its_data() {
     site.model.host(N2).facts.clear();
     site.apply("--remove 10.9.0.4").unwrap();
     site.assert_done();
-}
-
-#[test]
-fn the_old_version_is_restarted_but_never_reloaded() {
-    let mut site = Site::running();
-    site.model.package = Some(OLD_VERSION.into());
-    site.complete_after_each_kill("", &[N0, N2, N1]);
-    site.set("adminWhitelist: 10.9.9.9");
-    site.apply("").unwrap();
-    assert_eq!(site.restarted().len(), 3);
-    site.edit(LAST_NODE, SUCCESSOR);
-    site.assert_refused("--remove 10.9.0.3", "Upgrade first");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use quorumlog_client::ClientError;
 use quorumlog_client::status::placement::may_stop;
-use quorumlog_client::status::{GroupReport, Member, NodeReport, ProtectionReport, State};
+use quorumlog_client::status::{GroupReport, Member, NodeReport, State};
 use quorumlog_client::tls::Validity;
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
@@ -16,8 +16,9 @@ use serde_json::json;
 use crate::client::RequestError;
 use crate::deployment::apply::fencing::FENCE_LIST;
 use crate::deployment::apply::machines::{
-    Change, Fact, FileOrigin, Host, HostError, Machines, Script,
+    Change, Fact, FileOrigin, Host, HostError, Machines, NEW_PACKAGE, Script,
 };
+use crate::deployment::backup_script::{self, needs_command};
 use crate::deployment::description::{FILE, host_of};
 use crate::deployment::files::{
     ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles, SERVER_CERTIFICATE,
@@ -30,7 +31,6 @@ pub const FATAL: &str = "fatal-value";
 /// A node with this text in a setting rejects the admin.
 pub const LOCKS_OUT: &str = "192.0.2.1";
 pub const DISK_BYTES: u64 = 1 << 40;
-pub const OLD_VERSION: &str = "1.0.0";
 
 #[derive(Clone)]
 pub struct Process {
@@ -73,7 +73,6 @@ pub struct Model {
     /// Whether a reboot leaves the data disk unmounted.
     pub lacks_fstab: bool,
     pub overrides: Values,
-    pub protection: ProtectionReport,
     /// The version of the description's package.
     pub package: Option<String>,
     /// The changes so far, such as `Restart 10.9.0.1`.
@@ -95,6 +94,13 @@ fn no_response(address: &str) -> RequestError {
         servers: address.into(),
         source: ClientError::Timeout(Duration::ZERO),
     }
+}
+
+/// Asserts that the program of the Debian version `package` can run the backup script in `files`.
+fn assert_runs_backup(package: Option<&String>, files: &HostFiles) {
+    let script = files.get(backup_script::FILE);
+    let lacks_command = package.is_some_and(|version| version.starts_with("1."));
+    assert!(!(lacks_command && script.is_some_and(|script| needs_command(script))));
 }
 
 impl Model {
@@ -182,11 +188,6 @@ impl Model {
         self.host(name).facts.remove(&Fact::AwaitsReload);
         let file = Config::parse(self.hosts[name].file(BROKER_CONF), name).unwrap();
         let process = self.processes.get_mut(name).expect("the node runs");
-        assert_ne!(
-            process.version.as_deref(),
-            Some(OLD_VERSION),
-            "the signal ends the node"
-        );
         process.config = process.config.reloaded(&file).unwrap();
         process.settings = process.config.compared_values();
     }
@@ -219,6 +220,10 @@ impl Model {
     fn copy(&mut self, name: &str, files: &HostFiles) {
         let host = self.host(name);
         host.origins.remove(BACKUP_TIMER);
+        let script = host.files.remove(backup_script::FILE);
+        if let Some(former) = script.filter(|script| !needs_command(script)) {
+            host.former_script = Some(former);
+        }
         host.last_installed = files.get(BROKER_CONF).cloned();
         if host.has(Fact::Runs) && host.file(BROKER_CONF) != files[BROKER_CONF] {
             host.facts.insert(Fact::AwaitsReload);
@@ -324,11 +329,7 @@ impl Model {
                 replicas: group.voters.keys().map(replica).collect(),
                 maintenance: group.maintenance.iter().map(since).collect(),
                 settings: process.settings.clone(),
-                protection: self.protection.clone(),
-                configured_peers: match process.version.as_deref() {
-                    Some(OLD_VERSION) => BTreeSet::new(),
-                    _ => process.config.group.names.values().cloned().collect(),
-                },
+                configured_peers: process.config.group.names.values().cloned().collect(),
                 ..NodeReport::default()
             });
         Member {
@@ -370,7 +371,13 @@ impl Machines for Model {
                 cause: "no route".into(),
             });
         }
+        let running = self
+            .processes
+            .get(name)
+            .and_then(|process| process.version.as_deref());
         Ok(Host {
+            running_program: running.map(program_version),
+            program: self.host(name).package.as_deref().map(program_version),
             clock: Some(self.clock()),
             architecture: "amd64".into(),
             free_bytes: DISK_BYTES - self.host(name).used_bytes,
@@ -390,6 +397,10 @@ impl Machines for Model {
         let package = self.package.clone();
         let lacks_fstab = self.lacks_fstab;
         let host = self.host(name);
+        match files.contains_key(NEW_PACKAGE) {
+            true => assert_runs_backup(package.as_ref(), files),
+            false => assert_runs_backup(host.package.as_ref(), files),
+        }
         match step {
             Script::Check | Script::Verify => return Ok(String::new()),
             Script::Backups => return Ok(self.backups.clone()),
@@ -454,6 +465,8 @@ impl Machines for Model {
             Script::Unmark => drop(host.facts.remove(&Fact::BeganMaintenance)),
             Script::Seal => drop(host.facts.remove(&Fact::HasAdminFile)),
         }
+        let host = &self.hosts[name];
+        assert_runs_backup(host.package.as_ref(), &host.files);
         self.changes.push(format!("{step:?} {name}"));
         Ok(String::new())
     }
