@@ -17,6 +17,8 @@ function moduleUrl(name) {
   return `data:text/javascript;base64,${Buffer.from(source).toString("base64")}`;
 }
 
+// The page reads its language from this storage, and Node.js warns of an access to its own.
+Object.defineProperty(globalThis, "localStorage", { value: { getItem: () => null } });
 const { default: TEXTS } = await import(moduleUrl("zh-CN.js"));
 const { inChinese, recordReasons } = await import(moduleUrl("language.js"));
 
