@@ -7,14 +7,13 @@ import time
 
 import pytest
 
-from clients.test_priority import steady_sends
 from clients.test_production import REMOTING_FLOWS, roles, start_client
-from clients.traffic import PLAIN, after, log, wait_for_progress
+from clients.traffic import ORDERED, PLAIN, after, log, wait_for_progress
 from harness import TESTS, admin, images
 from harness.hosts import SETTLE_SECONDS, Host, Site
 from harness.network import GROUP_ADDRESS, GROUP_IP, NODES
 from harness.processes import Server, quorumlog, run, shell
-from harness.waiting import matches, patiently, wait_for_text
+from harness.waiting import matches, patiently, repeating, wait_for_text
 
 SECOND_GROUP = """\
 - name: broker-b
@@ -209,6 +208,31 @@ class Changes(Site):
         assert self.metrics(added[0])
 
 
+@contextlib.contextmanager
+def steady_sends(topic, **properties):
+    """Sends during the block, and yields the list of the bodies. A failed send fails the block.
+
+    Like RocketMQ's producers, a send has three attempts.
+    """
+    sent = []
+
+    def send():
+        body = b"%d" % len(sent)
+        errors = []
+        for _ in range(3):
+            error = admin.error_of(admin.send, GROUP_ADDRESS, topic, body, timeout=3, **properties)
+            if not error:
+                sent.append(body)
+                return
+            errors.append(error)
+        raise AssertionError(f"a send has failed: {errors}")
+
+    with repeating(send, 0.1):
+        yield sent
+    print(f"{topic}: {len(sent)} sends, and none has failed")
+    assert sent
+
+
 STEPS = "upgrade setting certificate same_address new_address backup group five"
 
 
@@ -222,20 +246,27 @@ def test_changes(network, image, options):
 
 @pytest.mark.clients("java-5")
 def test_upgrade_and_return(network, image, options):
-    """No send fails. A Java consumer's group is protected, and a priority topic gets messages."""
+    """A Java consumer's group is protected, and a priority topic gets messages.
+
+    A move of the group address ends all connections, and the Java client does not retry an ordered
+    send. One such send can therefore fail at each move. No other send may fail.
+    """
     site = Changes(network, options)
     protected = f"{site.client.name}-{PLAIN.topic}"
     quorumlog(f"group update {protected} keep.unread={protected} --yes")
     admin.create_topic(GROUP_ADDRESS, PRIORITY_TOPIC, attributes="+message.type=PRIORITY")
     since = time.time()
-    with steady_sends([GROUP_ADDRESS], PRIORITY_TOPIC, _SYS_MSG_PRIORITY_=URGENT) as sent:
+    moved = sum(site.moves().values())
+    with steady_sends(PRIORITY_TOPIC, _SYS_MSG_PRIORITY_=URGENT) as sent:
         for change in [site.upgrade, site.downgrade, site.upgrade]:
             change()
             settings = quorumlog(f"group show {protected}")
             matches(settings, rf"keep\.unread\W+{protected}")
             assert "no effect" not in settings
     site.verify()
+    moves = sum(site.moves().values()) - moved
     for flow in REMOTING_FLOWS:
-        assert not after(site.client.failed[flow.sender], since), flow.sender
+        failed = after(site.client.failed[flow.sender], since)
+        assert len(failed) <= (moves if flow is ORDERED else 0), failed
     stored = admin.read_topic(GROUP_ADDRESS, PRIORITY_TOPIC)
     assert {message.body for message in stored if message.queue == URGENT} == set(sent)

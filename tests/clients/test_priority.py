@@ -4,19 +4,20 @@ A program reads the commands `send BODY PRIORITY` and `receive COUNT`. It respon
 line that starts with `=`, and has `sent`, `failed ERROR`, or one BODY:PRIORITY for each message.
 """
 
-import contextlib
 import itertools
 import os
 import subprocess
 
 import pytest
 
+from clients.traffic import ASYNC, ORDERED, PLAIN, Traffic, wait_for_progress
 from harness import admin, builds
 from harness.builds import SOURCES
 from harness.processes import Server, quorumlog
-from harness.waiting import patiently, repeating, wait_for
+from harness.waiting import patiently, wait_for
 
 MIB = 1 << 20
+FLOWS = [PLAIN, ORDERED, ASYNC]
 NAME = "jobs"
 LEVELS = 4
 ATTRIBUTES = "+message.type=PRIORITY"
@@ -77,32 +78,6 @@ def test_a_backlog_arrives_by_priority(library, groups, out):
     assert received + client.receive(len(BACKLOG) - 10) == BY_LEVEL
 
 
-@contextlib.contextmanager
-def steady_sends(addresses, topic, **properties):
-    """Sends during the block, and yields the list of the bodies. A failed send fails the block.
-
-    Like RocketMQ's producers, a send tries the next address after an error, three times in all.
-    """
-    sent = []
-    rotation = itertools.cycle(addresses)
-
-    def send():
-        body = b"%d" % len(sent)
-        errors = []
-        for address in itertools.islice(rotation, 3):
-            error = admin.error_of(admin.send, address, topic, body, timeout=3, **properties)
-            if not error:
-                sent.append(body)
-                return
-            errors.append(error)
-        raise AssertionError(f"a send has failed: {errors}")
-
-    with repeating(send, 0.05):
-        yield sent
-    print(f"{topic}: {len(sent)} sends, and none has failed")
-    assert sent
-
-
 def protect(node, name, topic):
     attributes = {"+keep.unread": topic}
     admin.create_group(node.address, name, consumeBroadcastEnable=False, attributes=attributes)
@@ -127,11 +102,21 @@ def use_both_features(group, leader, number, out):
     assert group.leader() is leader
 
 
-@pytest.mark.clients(also=["grpc-python"])
-def test_upgrade_and_return(groups, options, out):
-    """Replaces one node at a time under load. After each step, each version leads once.
+def start_traffic(group, out):
+    for flow in FLOWS:
+        group.create_topic(f"java-5-{flow.topic}")
+        admin.create_group(group.leader().address, f"java-5-{flow.topic}")
+    traffic = Traffic("java-5", "sends", out)
+    wait_for_progress([(traffic, flow.receiver) for flow in FLOWS])
+    return traffic
 
-    A leader of 1.3.0 refuses a new priority topic or protection unless all nodes announce them.
+
+@pytest.mark.clients(also=["grpc-python", "java-5"])
+def test_upgrade_and_return(groups, options, out):
+    """Replaces one node at a time under Java load, and permits no failed send.
+
+    After each step, each version leads once. A leader of 1.3.0 refuses a new priority topic
+    or protection unless all nodes announce them.
     """
     assert options.older, "name the program of the previous release with --older"
     group = groups.prepare(mappedFileSizeCommitLog=MIB, fileReservedBytes=MIB)
@@ -139,25 +124,31 @@ def test_upgrade_and_return(groups, options, out):
         node.command[0] = options.older
     leader = group.start().roles()[0]
     start(group)
-    for topic in ["orders", "load"]:
+    for topic in ["orders", "bulk"]:
         group.create_topic(topic)
     # Only the protection keeps these orders, because the log then outgrows `fileReservedBytes`.
     protect(leader, "kept", "orders")
     for _ in range(20):
         admin.send(leader.address, "orders")
     for _ in range(8):
-        admin.send(leader.address, "load", bytes(MIB // 2), queue=1)
+        admin.send(leader.address, "bulk", bytes(MIB // 2))
 
+    os.environ["NAMESRV_ADDR"] = names = group.addresses("names")
+    traffic = start_traffic(group, out)
     numbers = itertools.count()
-    with steady_sends(group.addresses("broker").split(";"), "load") as sent:
-        for binary, node in itertools.product([options.binary, options.older], group.nodes):
-            node.stop()
-            node.command[0] = binary
-            node.start()
-            group.wait_for("healthy")
-            for leader in {each.command[0]: each for each in group.nodes}.values():
-                use_both_features(group, leader, next(numbers), out)
-    assert {message.body for message in group.read("load", queues=1)} == set(sent)
+    for binary, node in itertools.product([options.binary, options.older], group.nodes):
+        quorumlog(f"maintenance begin {node.name} --namesrv {names}")
+        node.stop()
+        node.command[0] = binary
+        node.start()
+        patiently(lambda: quorumlog(f"maintenance end {node.name} --namesrv {names}"))
+        group.wait_for("healthy")
+        for leader in {each.command[0]: each for each in group.nodes}.values():
+            use_both_features(group, leader, next(numbers), out)
+    wait_for_progress([(traffic, flow.sender) for flow in FLOWS])
+    for flow in FLOWS:
+        traffic.verify(flow)
+        assert not traffic.failed[flow.sender]
 
     # Without the protection, retention deletes the orders.
     quorumlog("group update kept keep.unread=- --yes --broker", leader.address)
