@@ -6,6 +6,8 @@ use quorumlog_config::PROFILE;
 
 use crate::common::prelude::*;
 
+const PYTHON: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python");
+
 /// Starts a command at one node, with JSON output.
 fn start(cluster: &Cluster, node: usize, words: &str) -> Child {
     cli(words)
@@ -76,7 +78,7 @@ async fn a_killed_broker_fails_the_run_and_the_report_shows_it() {
 
     std::fs::write(cluster.dir().join("run.json"), result.to_string()).unwrap();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/benches/report");
-    let python = || Command::new("/usr/bin/python3");
+    let python = || Command::new(PYTHON);
     let examples = python().args([script, "--self-test"]).status();
     assert!(examples.unwrap().success());
     let report = python()
@@ -139,7 +141,7 @@ fn compare_measures_every_path_with_and_without_security_and_the_floor() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/benches");
     let out = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let python = |words: &str, paths: &[&str]| {
-        let mut command = Command::new("/usr/bin/python3");
+        let mut command = Command::new(PYTHON);
         command
             .current_dir(folder)
             .args(words.split(' '))
