@@ -4,8 +4,7 @@
 //! Its file, the *former script*, does all the work itself, and works with both programs.
 
 use super::backup::Backup;
-use super::files::http_address;
-use super::nodes::Node;
+use super::nodes::{Node, http_address};
 use super::template::fill;
 
 /// The name of the file in a host's folder.

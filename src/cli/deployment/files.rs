@@ -9,7 +9,7 @@ use serde_json::json;
 use super::backup::{self, Backup, RESTIC_ENVIRONMENT, RESTIC_PASSWORD, RESTIC_SSH};
 use super::backup_script;
 use super::folder::{Folder, HOSTS};
-use super::nodes::{Group, Node};
+use super::nodes::{Group, Node, http_address};
 use super::template::{Example, fill};
 use crate::secure::{CA_CERTIFICATE, CLIENT, Content, Entries, NODE, tls_settings};
 
@@ -168,10 +168,6 @@ fn keepalived(group: &Group, node: &Node, address: &str) -> String {
     file.remove("        $PEER_2 ");
     file.replace("        $PEER_1 ", unicast);
     file.text()
-}
-
-pub(super) fn http_address(node: &Node) -> String {
-    format!("{}:{}", node.config.broker_host, node.http_port)
 }
 
 fn restic_files(folder: &Folder) -> HostFiles {

@@ -232,3 +232,7 @@ fn at_source(mut error: FolderError, base: &str, id: &str) -> FolderError {
 fn is_ip_address(host: &str) -> bool {
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
+
+pub(super) fn http_address(node: &Node) -> String {
+    format!("{}:{}", node.config.broker_host, node.http_port)
+}

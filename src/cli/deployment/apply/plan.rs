@@ -36,10 +36,10 @@ use crate::deployment::description;
 use crate::deployment::draft::{Draft, properties};
 use crate::deployment::files::{
     ADMIN_FILE, BACKUP_TIMER, BROKER_CONF, HostFiles, KEEPALIVED_CONF, SERVER_CERTIFICATE,
-    SERVER_KEY, http_address,
+    SERVER_KEY,
 };
 use crate::deployment::folder::Folder;
-use crate::deployment::nodes::Node;
+use crate::deployment::nodes::{Node, http_address};
 use crate::deployment::package::program_version;
 use crate::deployment::revision::Revision;
 use crate::secure::CA_CERTIFICATE;
@@ -74,8 +74,8 @@ pub(super) fn plan(
     let mut phases: [Vec<Step>; PHASES] = Default::default();
     let mut is_partial = false;
     for (group, survey) in surveys.iter().enumerate() {
-        versions::check_age(survey, package)?;
-        versions::check_return(survey, package)?;
+        rules::check_age(survey, package)?;
+        rules::check_return(survey, package)?;
         rules::check_files(survey, decisions)?;
         if let Some(package) = &folder.package {
             rules::check_package(survey, package)?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_api::version::is_too_old;
 use quorumlog_client::status::State;
 use quorumlog_config::live::Values;
 use quorumlog_config::{BrokerRole, node_id, without_secrets};
@@ -11,11 +12,12 @@ use super::error::{ApplyError, RestoreError};
 use super::machines::{Fact, Host};
 use super::retention;
 use super::survey::{Survey, Target};
+use super::versions::{after_run, lacks_backup_command, needs_backup_command};
 use crate::deployment::draft::properties;
 use crate::deployment::files::{BROKER_CONF, HostFiles, KEEPALIVED_CONF, SERVER_KEY};
 use crate::deployment::folder::Folder;
 use crate::deployment::nodes::{DATA_DIR, Node};
-use crate::deployment::package::Package;
+use crate::deployment::package::{Package, program_version};
 use crate::deployment::revision::{self, Revision};
 
 const NAMES: &str = "broker-groups.md#add-a-group";
@@ -156,6 +158,47 @@ pub(super) fn check_package(survey: &Survey, package: &Package) -> Result<(), Ap
         }
         if host.has(Fact::HoldsPackage) {
             return Err(ApplyError::Held(name.clone()));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the run would install or start a version that is too old, or would change the group
+/// beside a node of such a version. A stopped group may have any version before the run.
+pub(super) fn check_age(survey: &Survey, package: Option<&str>) -> Result<(), ApplyError> {
+    let Survey {
+        wanted, observed, ..
+    } = survey;
+    let refuse_old = |owner: String, version: Option<String>| match version {
+        Some(version) if is_too_old(&version) => Err(ApplyError::TooOld { owner, version }),
+        _ => Ok(()),
+    };
+    refuse_old("the package".into(), package.map(program_version))?;
+    for node in observed.report.iter().flat_map(|report| report.reports()) {
+        refuse_old(node.label.clone(), Some(node.version.clone()))?;
+    }
+    for node in wanted.group.nodes.iter().map(Target::of) {
+        let host = &observed.hosts[&node.host];
+        // A group without a leader reports no versions.
+        if host.has(Fact::Runs) {
+            refuse_old(node.to_string(), host.running_program.clone())?;
+        }
+        refuse_old(node.to_string(), after_run(host, package))?;
+    }
+    Ok(())
+}
+
+/// Fails if a host returns to an earlier version, or stays on one, that lacks something which the
+/// group uses. Each such feature is one case here.
+pub(super) fn check_return(survey: &Survey, package: Option<&str>) -> Result<(), ApplyError> {
+    for node in &survey.wanted.group.nodes {
+        let Some(version) = after_run(&survey.observed.hosts[&node.host], package) else {
+            continue;
+        };
+        let files = &survey.wanted.files[&node.host];
+        if lacks_backup_command(&version) && needs_backup_command(files) {
+            let host = node.host.clone();
+            return Err(ApplyError::NoFormerScript { host, version });
         }
     }
     Ok(())

@@ -5,7 +5,8 @@ use std::process::{Command, Stdio};
 
 use rustix::fs::{Access, access};
 
-use super::{Schedule, cannot_run, file_error};
+use super::settings::Schedule;
+use super::system::{cannot_run, file_error};
 use crate::error::{CliError, CliResult, exit_status};
 
 const USER: &str = "quorumlog";

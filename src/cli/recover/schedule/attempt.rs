@@ -7,8 +7,10 @@ use quorumlog_client::status::BackupResult;
 use quorumlog_raft::offline::Links;
 use quorumlog_runtime::env::Env;
 
+use super::listing::id_of;
+use super::settings::Schedule;
 use super::status::{self, Status};
-use super::{Schedule, access, cannot_run, copies, id_of, snapshots};
+use super::system::cannot_run;
 use crate::args::Format;
 use crate::error::CliError;
 use crate::recover::continuity::{Earlier, Record};
@@ -33,15 +35,8 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Takes a backup, and deletes the backups that it replaces. After an error, the status names
-    /// the failed step, and [`Status::finish`] records the failure.
-    pub fn run(mut self) -> Result<(), CliError> {
-        self.step("open")?;
-        access::check_mount(self.schedule)?;
-        let earlier = match self.schedule.restic()? {
-            Some(restic) => snapshots::take(&self, &restic)?,
-            None => copies::take(&mut self)?,
-        };
+    /// Records the success of all steps, unless the log is shorter than an `earlier` backup.
+    pub fn conclude(&self, earlier: &Earlier) -> Result<(), CliError> {
         // The new backup stays, or a clone could stop the backups of its original.
         self.step("compare")?;
         earlier.check_length(id_of)?;

@@ -5,13 +5,12 @@ use std::io;
 use std::path::PathBuf;
 
 use super::attempt::Attempt;
-use super::{Listed, Schedule, VOTERS, check_ids, disk_usage, file_error, id_of};
+use super::listing::{Listed, PREFIX, VOTERS, check_ids, id_of};
+use super::settings::Schedule;
+use super::system::{disk_usage, file_error};
 use crate::error::CliError;
 use crate::recover::continuity::{Earlier, Record};
 use crate::recover::series::{Series, backups_in, start_of};
-
-/// The part of a copy's name before its id.
-pub(super) const PREFIX: &str = "backup-";
 
 fn folder(schedule: &Schedule) -> PathBuf {
     let folder = schedule.folder();

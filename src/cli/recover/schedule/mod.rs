@@ -14,15 +14,14 @@
 mod access;
 mod attempt;
 mod copies;
+mod listing;
 mod restic;
+mod settings;
 mod snapshots;
 mod status;
+mod system;
 
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
-use std::num::NonZeroUsize;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -30,6 +29,7 @@ use clap::Parser;
 
 use self::attempt::Attempt;
 use self::restic::Restic;
+use self::settings::Schedule;
 use self::status::Status;
 use super::{RecoverArgs, check_user, recover};
 use crate::args::Format;
@@ -42,41 +42,6 @@ pub(crate) struct ScheduleArgs {
     schedule: Schedule,
     #[command(subcommand)]
     action: Option<Action>,
-}
-
-/// The settings of a schedule.
-#[derive(clap::Args, Debug)]
-struct Schedule {
-    /// The node's data directory
-    #[arg(long, value_name = "DIR")]
-    store: PathBuf,
-    /// The directory with broker.conf, and with the secrets of a repository in backup/
-    #[arg(long, value_name = "DIR")]
-    config_dir: PathBuf,
-    /// The directory for the lock and the state of the schedule
-    #[arg(long, value_name = "DIR")]
-    cache: PathBuf,
-    /// The name of the broker group, and of its folder in the storage
-    #[arg(long)]
-    name: String,
-    /// The node's HTTP address
-    #[arg(long, value_name = "HOST:PORT")]
-    http: String,
-    /// The parent of the backups, unless they are on another machine
-    #[arg(long, value_name = "DIR", required_unless_present = "repository")]
-    directory: Option<PathBuf>,
-    /// The parent of the restic repository, unless the backups are full copies
-    #[arg(long, value_name = "LOCATION")]
-    repository: Option<String>,
-    /// The limit of restic's upload rate; 0 means no limit
-    #[arg(long, value_name = "RATE", default_value_t = 0)]
-    upload_kib_per_second: u32,
-    /// The number of backups of the running history
-    #[arg(long, value_name = "COUNT")]
-    keep: NonZeroUsize,
-    /// The age from which `quorumlog status` reports the last good backup as old
-    #[arg(long, value_name = "HOURS")]
-    alert_after_hours: u32,
 }
 
 #[derive(clap::Subcommand, Debug)]
@@ -119,21 +84,6 @@ enum Action {
     },
 }
 
-/// A verified backup in the list for `quorumlog restore`.
-struct Listed {
-    id: String,
-    /// The start, in seconds since the Unix epoch.
-    begun: i64,
-    bytes: u64,
-    /// The JSON of its record. It is empty if the record is unreadable.
-    record: Vec<u8>,
-    /// The text of its file [`VOTERS`].
-    voters: String,
-}
-
-/// The file of a backup with the peer addresses of the voters, one in each line.
-const VOTERS: &str = "voter-list";
-
 #[derive(Parser)]
 struct RecoverLine {
     #[command(flatten)]
@@ -174,15 +124,6 @@ pub(crate) fn scheduled_backup(args: &ScheduleArgs) -> CliResult {
 }
 
 impl Schedule {
-    fn broker_conf(&self) -> PathBuf {
-        self.config_dir.join("broker.conf")
-    }
-
-    /// Returns the group's folder in the storage, unless the storage is on another machine.
-    fn folder(&self) -> Option<PathBuf> {
-        Some(self.directory.as_ref()?.join(&self.name))
-    }
-
     /// Returns the group's repository, or `None` if the backups are full copies.
     fn restic(&self) -> Result<Option<Restic>, CliError> {
         let open = |parent| {
@@ -196,9 +137,21 @@ impl Schedule {
         check_user(&self.store)?;
         let status = Status::lock(self)?;
         status.finish()?;
-        let taken = Attempt::new(self, &status).run();
+        let taken = self.attempt(Attempt::new(self, &status));
         let finished = status.finish();
         taken.and(finished)
+    }
+
+    /// Takes a backup, and deletes the backups that it replaces. After an error, the status names
+    /// the failed step, and [`Status::finish`] records the failure.
+    fn attempt(&self, mut attempt: Attempt<'_>) -> Result<(), CliError> {
+        attempt.step("open")?;
+        access::check_mount(self)?;
+        let earlier = match self.restic()? {
+            Some(restic) => snapshots::take(&attempt, &restic)?,
+            None => copies::take(&mut attempt)?,
+        };
+        attempt.conclude(&earlier)
     }
 
     fn finish(&self) -> Result<(), CliError> {
@@ -247,54 +200,5 @@ impl Schedule {
         let code = recover(&args)?;
         status::set_last_good(&self.store, begun)?;
         Ok(code)
-    }
-}
-
-/// Fails unless each of the `ids` is `known`.
-fn check_ids(ids: &BTreeSet<String>, known: &[String]) -> Result<(), CliError> {
-    match ids.iter().find(|id| !known.contains(id)) {
-        Some(id) => Err(CliError::new(format!(
-            "no backup has the id {id:?}. See quorumlog restore --list"
-        ))),
-        None => Ok(()),
-    }
-}
-
-/// Returns the id of a full copy, or of the snapshot whose record is in `dir`.
-fn id_of(dir: &Path) -> String {
-    let name = dir.file_name().unwrap_or_default().to_string_lossy();
-    name.trim_prefix(copies::PREFIX).to_string()
-}
-
-/// Returns the allocated bytes of a tree. A file that disappears meanwhile counts as empty.
-fn disk_usage(path: &Path) -> u64 {
-    let Ok(metadata) = path.symlink_metadata() else {
-        return 0;
-    };
-    let entries = metadata.is_dir().then(|| path.read_dir().ok()).flatten();
-    let entries = entries.into_iter().flatten().flatten();
-    metadata.blocks() * 512 + entries.map(|entry| disk_usage(&entry.path())).sum::<u64>()
-}
-
-/// Removes a directory with its contents, if it exists.
-fn remove_tree(dir: &Path) -> Result<(), CliError> {
-    match fs_err::remove_dir_all(dir) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(error)),
-        _ => Ok(()),
-    }
-}
-
-/// Adds the remedy to an error that names its file.
-fn file_error(error: io::Error) -> CliError {
-    CliError::new(format!(
-        "{error}. Check that its file system is mounted and has free space, and that the user \
-         quorumlog has access"
-    ))
-}
-
-fn cannot_run(program: &str) -> impl Fn(io::Error) -> CliError {
-    move |error| match error.kind() {
-        ErrorKind::NotFound => CliError::new(format!("{program} is missing. Install its package")),
-        _ => CliError::new(format!("cannot run {program}: {error}. Check its file")),
     }
 }

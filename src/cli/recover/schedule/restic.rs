@@ -10,7 +10,7 @@ use jiff::SignedDuration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::{cannot_run, file_error};
+use super::system::{cannot_run, file_error};
 use crate::error::CliError;
 
 /// The longest wait while the schedule of another history has locked the repository.

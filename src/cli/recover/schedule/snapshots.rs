@@ -17,9 +17,10 @@ use quorumlog_runtime::env::Env;
 use serde::Deserialize;
 
 use super::attempt::Attempt;
+use super::listing::{Listed, VOTERS, check_ids, id_of};
 use super::restic::{Restic, START_TAG, Snapshot};
 use super::status::LINKS;
-use super::{Listed, VOTERS, check_ids, disk_usage, file_error, id_of, remove_tree};
+use super::system::{disk_usage, file_error, remove_tree};
 use crate::args::Format;
 use crate::error::CliError;
 use crate::recover::continuity::{self, Earlier, Record};

@@ -10,7 +10,8 @@ use fs_err::{self as fs, File};
 use quorumlog_client::status::{BackupResult, BackupStatus};
 use rustix::io::{FdFlags, fcntl_setfd};
 
-use super::{Schedule, file_error, remove_tree};
+use super::settings::Schedule;
+use super::system::{file_error, remove_tree};
 use crate::error::CliError;
 
 /// The file in the data directory with the [`BackupStatus`].
