@@ -11,7 +11,7 @@ import pytest
 
 from harness import ROOT, admin, images
 from harness.hosts import Host, Site
-from harness.network import GROUP_ADDRESS, GROUP_IP, NODES, OTHER_NODES
+from harness.network import GROUP_IP, NODES, OTHER_NODES
 from harness.processes import run
 from harness.waiting import patiently, wait_for
 
@@ -124,7 +124,7 @@ def test_deploy(network, image):
 
 
 class OlderSite(Site):
-    """A group with scheduled backups that the previous release has deployed."""
+    """A group that the previous release has deployed, with backups and without keepalived."""
 
     def __init__(self, network, options, kind):
         assert options.older, "pass --older"
@@ -132,16 +132,17 @@ class OlderSite(Site):
         self.newer = images.package(options.binary, network.out)
         super().__init__(network, self.older)
         self.host = self.hosts[1]
+        self.address = f"{self.host.ip}:10911"
         self.host.run("mkdir -m 755 /backup")
         self.sent = []
         backup = f"backup: {{node: n1, keep: 2, {kind}: /backup}}"
         self.execute(f"""PATH={self.older.with_suffix("")}/bin:$PATH
             quorumlog init prod {" ".join(NODES)} --group-address {GROUP_IP}
             mkdir prod/restic; echo password >prod/restic/password
-            sed -i 's|^  nodes:|  {backup}\\n&|' prod/cluster.yaml
+            sed -i '/^  address:/d; s|^  nodes:|  {backup}\\n&|' prod/cluster.yaml
             prod/deploy""")
         self.log_in()
-        patiently(lambda: admin.create_topic(GROUP_ADDRESS, "orders", 1))
+        patiently(lambda: admin.create_topic(self.address, "orders", 1))
 
     def command(self, words, status=0):
         words = f"quorumlog {words} --yes --ignore-clients".split()
@@ -163,20 +164,20 @@ class OlderSite(Site):
     def back_up(self):
         """Sends a message, and returns the id of a backup that has it."""
         self.sent.append(f"order-{len(self.sent)}".encode())
-        patiently(lambda: admin.send(GROUP_ADDRESS, "orders", self.sent[-1]))
+        patiently(lambda: admin.send(self.address, "orders", self.sent[-1]))
         # A start joins a running backup, which may have begun before the send.
         for _ in range(2):
             self.host.run("sleep 1; systemctl start quorumlog-backup")
         return self.backups()[-1]
 
     def restore(self, backup):
-        patiently(lambda: admin.send(GROUP_ADDRESS, "orders", b"after the backup"))
+        patiently(lambda: admin.send(self.address, "orders", b"after the backup"))
         self.command(f"restore prod --replace-group --discard --backup {backup}")
         messages = admin.read_topic(f"{self.leader().ip}:10911", "orders", 1, gaps=True)
         assert {message.body for message in messages} == set(self.sent)
 
     def versions(self):
-        return {member["report"]["version"] for member in admin.report(GROUP_ADDRESS)["members"]}
+        return {member["report"]["version"] for member in admin.report(self.address)["members"]}
 
 
 @pytest.mark.parametrize("kind", ["directory", "repository"])
