@@ -51,7 +51,9 @@ impl Series {
             _lock: lock,
         };
         match fs::remove_dir_all(series.incomplete()) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot_write(dir)(error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(cannot_write(&series.incomplete())(error))
+            }
             _ => Ok(series),
         }
     }
@@ -95,8 +97,11 @@ impl Series {
 
 /// Returns the Unix time in the name of a backup, in seconds, or `None` for any other name.
 pub(super) fn start_of(backup: &Path) -> Option<i64> {
-    let time = DateTime::strptime(NAME_FORMAT, backup.file_name()?.as_encoded_bytes()).ok()?;
-    Some(Offset::UTC.to_timestamp(time).ok()?.as_second())
+    let name = backup.file_name()?.to_str()?;
+    let time = DateTime::strptime(NAME_FORMAT, name).ok()?;
+    // The parser also accepts signs, spaces and fewer digits. An operator has chosen such a name.
+    let is_exact = time.strftime(NAME_FORMAT).to_string() == name;
+    is_exact.then_some(Offset::UTC.to_timestamp(time).ok()?.as_second())
 }
 
 /// Returns the paths of the backups in `dir`, oldest first.
@@ -104,7 +109,7 @@ pub(super) fn backups_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut backups = Vec::new();
     for entry in dir.read_dir()? {
         let path = entry?.path();
-        if start_of(&path).is_some() {
+        if start_of(&path).is_some() && path.try_exists()? {
             backups.push(path);
         }
     }
@@ -152,6 +157,22 @@ mod tests {
         let after_clock_step = add(dir.path(), 5);
         assert_eq!(backups_in(dir.path()).unwrap(), [after_clock_step, third]);
         assert!(foreign.exists());
+    }
+
+    #[test]
+    fn similar_names_and_dangling_links_are_no_backups() {
+        let dir = tempfile::tempdir().unwrap();
+        for id in [
+            "20260103T00000Z",
+            "2026014T000000Z",
+            "+20260107T000000Z",
+            " 20260106T000000Z",
+        ] {
+            fs::create_dir(dir.path().join(format!("backup-{id}"))).unwrap();
+        }
+        std::os::unix::fs::symlink("none", dir.path().join("backup-20250101T000000Z")).unwrap();
+        let own = add(dir.path(), 10);
+        assert_eq!(backups_in(dir.path()).unwrap(), [own]);
     }
 
     #[test]

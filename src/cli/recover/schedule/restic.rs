@@ -167,7 +167,11 @@ impl Restic {
 fn of_schedules(found: Vec<SnapshotOutput>) -> Vec<Snapshot> {
     let parse = |SnapshotOutput { id, tags }| {
         let tags = tags?;
-        let start = |tag: &String| tag.strip_prefix(START_TAG)?.parse().ok();
+        let start = |tag: &String| {
+            let digits = tag.strip_prefix(START_TAG)?;
+            let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());
+            digits.parse().ok().filter(|_| is_number)
+        };
         Some(Snapshot {
             begun: tags.iter().find_map(start)?,
             id: id.get(..8)?.to_string(),
@@ -216,7 +220,7 @@ mod tests {
         let output = r#"[
             {"id": "bbbbbbbb01", "tags": ["verified", "run-20"], "summary": {"id": "x"}},
             {"id": "cccccccc02", "hostname": "run-5"},
-            {"id": "dddddddd03", "tags": ["verified", "run-book"]},
+            {"id": "dddddddd03", "tags": ["verified", "run-book", "run--5", "run-+5"]},
             {"tags": ["run-3", "verified"], "id": "eeeeeeee04"}
         ]"#;
         let found = of_schedules(serde_json::from_str(output).unwrap());
