@@ -122,6 +122,15 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
     for warning in config.warnings.iter().chain(&config.exposures()) {
         tracing::warn!("{warning}");
     }
+    // A machine without any time zone uses UTC on purpose.
+    if std::env::var_os("TZ").is_some()
+        && let Err(error) = jiff::tz::TimeZone::try_system()
+    {
+        tracing::warn!(
+            %error,
+            "TZ is invalid, so deleteWhen counts hours in UTC. Use a name such as Asia/Shanghai"
+        );
+    }
     let mut builder = Builder::new_multi_thread();
     // Tokio reads this variable itself.
     if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {

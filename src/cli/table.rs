@@ -16,13 +16,17 @@ pub(super) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
     for row in std::iter::once(&heading).chain(rows) {
         let mut line = String::new();
         for (width, cell) in widths.iter().zip(row) {
-            line += cell;
-            line += &" ".repeat(width + 2 - cell.width());
+            line += &padded(cell, width + 2);
         }
         text.push_str(line.trim_end());
         text.push('\n');
     }
     text
+}
+
+/// Appends spaces until `text` fills `width` columns of a terminal.
+pub(super) fn padded(text: &str, width: usize) -> String {
+    text.to_string() + &" ".repeat(width.saturating_sub(text.width()))
 }
 
 /// Formats a number with commas as thousands separators.

@@ -365,7 +365,11 @@ fn print(
     let line = |[stored, name, queue, offset, tag, key]: [String; 6], body: &str| {
         let name = cluster.names_groups.then(|| format!("{name:12}  "));
         let name = name.unwrap_or_default();
-        format!("{stored:24}  {name}{queue:5}  {offset:8}  {tag:8}  {key:12}  {body}\n")
+        let (tag, key) = (
+            crate::table::padded(&tag, 8),
+            crate::table::padded(&key, 12),
+        );
+        format!("{stored:24}  {name}{queue:5}  {offset:8}  {tag}  {key}  {body}\n")
     };
     let columns = ["stored", "broker", "queue", "offset", "tag", "key"];
     let heading = is_first.then(|| line(columns.map(str::to_uppercase), "BODY"));

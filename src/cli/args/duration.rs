@@ -49,8 +49,13 @@ pub(super) fn sum_of_terms(text: &str) -> Option<Duration> {
         let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
         rest = tail.trim_start_matches(char::is_alphabetic);
         let unit = unit_length(&tail[..tail.len() - rest.len()])?;
+        // With a sign, `+5m` would look like the future, and mean five minutes ago.
+        if number.contains(['+', '-']) {
+            return None;
+        }
         let count: f64 = number.replace(char::is_whitespace, "").parse().ok()?;
-        sum = sum.checked_add(Duration::try_from_secs_f64(count * unit.as_secs_f64()).ok()?)?;
+        let term = Duration::try_from_secs_f64(count * unit.as_secs_f64());
+        sum = sum.saturating_add(term.unwrap_or(Duration::MAX));
         if rest.trim().is_empty() {
             return Some(sum);
         }
@@ -114,7 +119,7 @@ mod tests {
             );
         }
         for text in [
-            "", "5", "s", "-5s", "1h-5m", "1m s", "1e3s", "5S", "5m ago", "1,5s", "5m3",
+            "", "5", "s", "-5s", "+5m", "1h-5m", "1m s", "1e3s", "5S", "5m ago", "1,5s", "5m3",
         ] {
             assert_eq!(duration(text), Err(InvalidDuration::Malformed), "{text}");
         }
