@@ -41,12 +41,13 @@ const GLOSSARY: &[(&str, &str, &str)] = &[
     ("witness", "-", "the last node is a witness"),
 ];
 
-/// Servers, and commands whose result is a file. All other commands report.
+/// Servers, the unit of the backups, and commands whose result is a file. All other commands report.
 const WITHOUT_REPORT: &str = "serve, namesrv, guard, cluster, init, apply, restore, secure, secret, \
-    bundle, man, completions";
+    bundle, man, completions, scheduled-backup";
 
 /// Commands that only read or add, or whose change another command reverses. `drill --on` has its
-/// own confirmation flag. All other commands are destructive.
+/// own confirmation flag. `scheduled-backup` runs without a terminal, from a unit or over SSH. All
+/// other commands are destructive.
 const NOT_DESTRUCTIVE: &str = "serve, namesrv, guard, cluster, status, doctor, bundle, clients, send, \
     read, query, backup, import, init, leader transfer, maintenance, upgrade status, \
     secure, secret, bench, drill, man, completions, log dump, log verify, config check, \
@@ -54,7 +55,7 @@ const NOT_DESTRUCTIVE: &str = "serve, namesrv, guard, cluster, status, doctor, b
     group set-mode, dead-letter list, dead-letter show, \
     transaction list, transaction resume, user list, user create, user update, acl list, \
     acl allow, acl deny, broker-group drain, broker-group resume, \
-    broker-group backlog, broker-group hold, broker-group forget";
+    broker-group backlog, broker-group hold, broker-group forget, scheduled-backup";
 
 /// Returns each visible command that can be run, by its path.
 fn commands() -> BTreeMap<String, Command> {
