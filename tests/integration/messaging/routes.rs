@@ -25,9 +25,14 @@ async fn route_at(server: SocketAddr, topic: &str) -> Result<Route, WireError> {
     Connection::open(server, PATIENCE).await?.route(topic).await
 }
 
-/// Returns the address that the route lists for a node's write front.
-fn front(route: &Route, node: usize) -> Option<&String> {
-    let name = format!("{BROKER}-front-n{node}");
+/// Returns the address of the write front that points at `node` while all nodes serve.
+fn front(route: &Route, leader: usize, node: usize) -> Option<&String> {
+    let number = match node {
+        0 => leader,
+        _ if node == leader => 0,
+        _ => node,
+    };
+    let name = format!("{BROKER}-front-n{number}");
     let mut brokers = route.broker_datas.iter();
     let broker = brokers.find(|broker| broker.broker_name == name)?;
     broker.broker_addrs.get(&0)
@@ -40,17 +45,20 @@ async fn the_write_front_of_an_unresponsive_node_moves_to_a_live_node() {
     let leader = cluster.leader().await;
     let silent = (leader + 1) % 3;
     let own = cluster.wait_route_where(leader, TOPIC, |route| {
-        (0..3).all(|at| front(route, at).is_some())
+        (0..3).all(|at| front(route, leader, at).is_some())
     });
     let own = own.await;
     cluster.pause(silent);
-    let moved = |route: &Route| front(route, silent) != front(&own, silent);
+    let moved = |route: &Route| front(route, leader, silent) != front(&own, leader, silent);
     let route = cluster.wait_route_where(leader, TOPIC, moved).await;
-    let living = [front(&own, leader), front(&own, (leader + 2) % 3)];
-    assert!(living.contains(&front(&route, silent)), "{route:?}");
-    assert_eq!(front(&route, leader), living[0]);
+    let living = [
+        front(&own, leader, leader),
+        front(&own, leader, (leader + 2) % 3),
+    ];
+    assert!(living.contains(&front(&route, leader, silent)), "{route:?}");
+    assert_eq!(front(&route, leader, leader), living[0]);
     cluster.resume(silent);
-    let back = |route: &Route| front(route, silent) == front(&own, silent);
+    let back = |route: &Route| front(route, leader, silent) == front(&own, leader, silent);
     cluster.wait_route_where(leader, TOPIC, back).await;
 }
 
@@ -62,10 +70,13 @@ async fn a_standalone_name_server_moves_write_fronts_to_live_nodes() {
 
     let own =
         Vec::from_iter((0..3).map(|at| format!("127.0.0.1:{}", cluster.address(at).port() + 1)));
+    let leader = cluster.leader().await;
     let served_by = async |nodes: [usize; 3]| {
         until(&format!("the fronts are at {nodes:?}"), async || {
             let route = route_at(apart.name_server, TOPIC).await;
-            route.is_ok_and(|route| (0..3).all(|at| front(&route, at) == Some(&own[nodes[at]])))
+            route.is_ok_and(|route| {
+                (0..3).all(|at| front(&route, leader, at) == Some(&own[nodes[at]]))
+            })
         })
         .await;
     };

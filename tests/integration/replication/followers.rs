@@ -270,7 +270,7 @@ async fn every_write_front_accepts_all_queues_one_to_one() {
             route.broker_datas.len() == 1 + cluster.len()
         })
         .await;
-    let idle = format!("{BROKER}-front-n{}", cluster.leader().await);
+    let idle = format!("{BROKER}-front-n0");
     let mut addresses = BTreeSet::new();
     let mut sent = 0;
     for front in &route.broker_datas {

@@ -74,6 +74,54 @@ async fn restart_each_with(apart: &Pair, cluster: &mut Cluster, keys: &str) {
     }
 }
 
+fn sorted(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    addresses.sort_unstable();
+    addresses
+}
+
+/// Returns the client port of the leader, and the write fronts of the followers.
+async fn one_port_of_each(cluster: &Cluster) -> Vec<SocketAddr> {
+    let leader = cluster.leader().await;
+    let port_of = |at| {
+        let mut address = cluster.address(at);
+        address.set_port(address.port() + u16::from(at != leader));
+        address
+    };
+    sorted((0..cluster.len()).map(port_of).collect())
+}
+
+/// RocketMQ's proxy and EMQX hash the names of the queues.
+#[apply(simulated)]
+async fn an_election_changes_no_name_that_offers_write_queues() {
+    let (apart, mut cluster) = start(3).await;
+    let servers = [apart.name_server, cluster.name_server(0)];
+    let names_at = async |server| {
+        let mut offers = route_at(server, TOPIC).await.expect("a route").queue_datas;
+        offers.retain(|data| data.write_queue_nums > 0);
+        Vec::from_iter(offers.into_iter().map(|data| data.broker_name))
+    };
+    let names = names_at(apart.name_server).await;
+    for _ in 0..4 {
+        let leader = cluster.leader().await;
+        cluster.kill(&[leader]);
+        let survivor = cluster.name_server((leader + 1) % 3);
+        for _ in 0..20 {
+            sleep(Duration::from_millis(250)).await;
+            for server in [apart.name_server, survivor] {
+                assert_eq!(names_at(server).await, names, "keys change their queues");
+            }
+        }
+        cluster.restart_dead().await;
+        until_agreed(&apart, &cluster, 3).await;
+        sleep(DRAINED_WITHIN).await;
+        for server in servers {
+            assert_eq!(names_at(server).await, names, "keys change their queues");
+            let targets = write_targets(&route_at(server, TOPIC).await.expect("a route"));
+            assert_eq!(sorted(targets), one_port_of_each(&cluster).await);
+        }
+    }
+}
+
 /// RocketMQ Connect's replicator reads `readQueueNums` queues of every name in the route.
 #[apply(simulated)]
 async fn each_queue_is_read_under_one_name_and_written_under_one_name_of_each_node() {
@@ -82,10 +130,12 @@ async fn each_queue_is_read_under_one_name_and_written_under_one_name_of_each_no
     let readable = route.queue_datas.iter().map(|data| data.read_queue_nums);
     assert_eq!(readable.sum::<i32>(), QUEUES);
 
-    let front_of = |at: usize| front(&route, at).unwrap().parse::<SocketAddr>().unwrap();
-    let mut expected = vec![cluster.address(cluster.leader().await)];
-    expected.extend(cluster.followers().await.into_iter().map(front_of));
-    assert_eq!(write_targets(&route), expected);
+    let leader = cluster.leader().await;
+    let front_of = |at| -> SocketAddr { front(&route, leader, at).unwrap().parse().unwrap() };
+    assert_eq!(
+        sorted(write_targets(&route)),
+        one_port_of_each(&cluster).await
+    );
     for at in 0..3 {
         let connection = Connection::open(front_of(at), PATIENCE).await.unwrap();
         assert_code(

@@ -22,7 +22,7 @@ pub(super) const UNROUTED_AFTER_MS: u64 = 6000;
 pub(super) fn version_of(route: &Result<Route, WireError>) -> Option<i32> {
     let queues = route.as_ref().ok()?.queue_datas.iter();
     let counts = queues.map(|queues| queues.write_queue_nums);
-    // The leader's write front has no queues.
+    // One write front has no queues.
     counts.filter(|count| *count > 0).min()
 }
 

@@ -271,8 +271,9 @@ impl World {
         if let (1, Some(&count)) = (queues.len(), queues.get(name)) {
             let voters = self.members(Group::Fronted).into_iter();
             queues.extend(voters.map(|node| (format!("{name}{FRONT}n{node}"), count)));
-            let leader = self.leader(Group::Fronted);
-            queues.insert(format!("{name}{FRONT}n{leader}"), 0);
+            // The first front has no queues, whichever node leads.
+            let (_, spare) = queues.iter_mut().nth(1).expect("a group has members");
+            *spare = 0;
         }
         queues
     }

@@ -51,6 +51,20 @@ pub(crate) struct Membership {
     pub leader_front: String,
 }
 
+impl Membership {
+    fn is_spare(&self, name: &str) -> bool {
+        self.fronts.first().is_some_and(|spare| spare == name)
+    }
+
+    /// See [`rule::home_of`].
+    fn home_of<'a>(&'a self, name: &'a str) -> &'a str {
+        match (self.fronts.first(), self.fronts.get(&self.leader_front)) {
+            (Some(spare), Some(leaders)) => rule::home_of(name, spare, leaders),
+            _ => name,
+        }
+    }
+}
+
 /// The identity that a broker sends with its registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Registrant {
@@ -493,8 +507,8 @@ impl Registry {
             return all;
         }
         let membership = self.membership(group);
-        let is_idle = membership.is_some_and(|known| known.leader_front == name);
-        rule::front_queues(&topic.name, topic.perm.cast_unsigned(), all, is_idle)
+        let is_spare = membership.is_some_and(|known| known.is_spare(name));
+        rule::front_queues(&topic.name, topic.perm.cast_unsigned(), all, is_spare)
     }
 
     /// Returns the entries of the cluster table.
@@ -533,7 +547,8 @@ impl Registry {
             })
         });
         let fronts: Vec<_> = registered.collect();
-        self.brokers.get(&rule::serving_front(name, &fronts)?.name)
+        let home = membership.map_or(name, |known| known.home_of(name));
+        self.brokers.get(&rule::serving_front(home, &fronts)?.name)
     }
 }
 

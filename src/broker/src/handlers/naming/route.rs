@@ -4,9 +4,9 @@
 //! A write front is a write-only broker alias that forwards to the leader, so that a producer's
 //! retry reaches a live node.
 //!
-//! Each follower's front offers all n write queues of the topic, and the leader's front offers
-//! none. A selector of the form `hash % routeSize` therefore chooses the queue `hash % n`, as on
-//! RocketMQ, whichever names the route has.
+//! All fronts but one offer all n write queues of the topic, at the addresses of the followers. A
+//! selector of the form `hash % routeSize` therefore chooses the queue `hash % n`, as on RocketMQ.
+//! An election changes only addresses.
 //!
 //! With a group address (`brokerGroupAddress`), a route has only that address and never changes.
 
@@ -334,12 +334,15 @@ impl RouteInputs<'_> {
     /// Returns one write front per voter, with the queues of [`rule::front_queues`].
     fn fronts(&self, topic: &TopicConfig) -> impl Iterator<Item = RouteBroker> {
         let fronts = self.voter_fronts();
+        let spare = fronts.iter().map(|front| &*front.name).min();
+        let spare = spare.unwrap_or_default();
+        // If this node may have been replaced, all other nodes are unreachable. Without a front
+        // here, producers could get only timeouts instead of its refusals.
         let leader = self.view.leader.or(self.view.last_leader);
-        // If this node may have been replaced, all other names point to nodes that it cannot reach.
-        // Without its front, producers could get only timeouts instead of its refusals.
-        let idle = leader
-            .filter(|_| !self.may_be_replaced())
-            .map(|node| self.front_name(node));
+        let leader = leader.filter(|_| !self.may_be_replaced());
+        let leader = leader.or_else(|| Some(self.leader()?.node));
+        let leaders = leader.map(|node| self.front_name(node));
+        let leaders = leaders.filter(|name| fronts.iter().any(|front| front.name == *name));
         let all = Queues {
             read: topic.read_queues,
             write: topic.write_queues,
@@ -348,10 +351,10 @@ impl RouteInputs<'_> {
             let offered = if topic.name == front.name {
                 all
             } else {
-                let is_idle = idle.as_ref() == Some(&front.name);
-                rule::front_queues(&topic.name, topic.perm, all, is_idle)
+                rule::front_queues(&topic.name, topic.perm, all, front.name == spare)
             };
-            let serving = rule::serving_front(&front.name, &fronts).unwrap_or(front);
+            let home = rule::home_of(&front.name, spare, leaders.as_deref().unwrap_or(spare));
+            let serving = rule::serving_front(home, &fronts).unwrap_or(front);
             RouteBroker {
                 name: front.name.clone(),
                 cluster: self.config.cluster.clone(),

@@ -58,20 +58,33 @@ pub(super) struct Queues {
 /// Returns the queues that a write front offers for a topic with the permissions `perm`.
 ///
 /// A front offers all write queues or none, so `hash % routeSize` always selects the same queue id.
-/// An *idle* front offers none. The leader's front is idle, or the leader's failure would affect
-/// two of a producer's broker names. The name stays in the route, because an application may have
-/// kept its queues.
+/// The *spare* front, which has the group's lowest front name, offers none. See [`home_of`].
 ///
 /// A front offers no read queues, because RocketMQ Connect reads them whatever the permission is.
 /// Only a template has them: clients derive the write queues of a new topic from that number.
-pub(super) fn front_queues(topic: &str, perm: u32, all: Queues, is_idle: bool) -> Queues {
+pub(super) fn front_queues(topic: &str, perm: u32, all: Queues, is_spare: bool) -> Queues {
     let is_template = topic == AUTO_CREATE_TOPIC || perm & PERM_INHERIT != 0;
-    if is_idle && !sabotage::on(Sabotage::LeaderFrontUsed) {
+    if is_spare && !sabotage::on(Sabotage::LeaderFrontUsed) {
         Queues::default()
     } else if is_template || sabotage::on(Sabotage::FrontReadable) {
         all
     } else {
         Queues { read: 0, ..all }
+    }
+}
+
+/// Returns the front whose address the front `name` has while all nodes serve.
+///
+/// The leader's front and the `spare` front exchange their addresses. Each node then receives sends
+/// under one name, so a retry at another name avoids a failed node. And the names with queues stay
+/// the same after an election, so a selector that hashes those names moves no key.
+pub(super) fn home_of<'a>(name: &'a str, spare: &'a str, leaders: &'a str) -> &'a str {
+    if name == spare {
+        leaders
+    } else if name == leaders {
+        spare
+    } else {
+        name
     }
 }
 
@@ -166,15 +179,15 @@ mod tests {
 
     #[test]
     fn a_front_offers_all_write_queues_or_none_and_read_queues_only_of_a_template() {
-        for (topic, perm, is_idle, read, write) in [
+        for (topic, perm, is_spare, read, write) in [
             ("t", 6, false, 0, 2),
             ("t", 6, true, 0, 0),
             ("t", 7, false, 4, 2),
             (AUTO_CREATE_TOPIC, 2, false, 4, 2),
             (AUTO_CREATE_TOPIC, 7, true, 0, 0),
         ] {
-            let offered = front_queues(topic, perm, Queues { read: 4, write: 2 }, is_idle);
-            assert_eq!(offered, Queues { read, write }, "{topic} {perm} {is_idle}");
+            let offered = front_queues(topic, perm, Queues { read: 4, write: 2 }, is_spare);
+            assert_eq!(offered, Queues { read, write }, "{topic} {perm} {is_spare}");
         }
     }
 

@@ -118,11 +118,15 @@ fn addresses(master: NodeId) -> String {
     listed.join(" ")
 }
 
-/// Returns the route with `master` as broker 0, in which the front of `leader` has no queues.
-fn route_with_fronts(master: NodeId, leader: Option<NodeId>) -> String {
-    let front = |node: NodeId| {
-        let queues = if leader == Some(node) { 0 } else { 2 };
-        format!("b-front-n{} r0w{queues}p2 0=10.0.0.{node}:30912", node - 1)
+/// Returns the route with `master` as broker 0, whose node has the front without queues.
+fn route_with_fronts(master: NodeId) -> String {
+    let front = |name: NodeId| {
+        let (queues, node) = match name {
+            1 => (0, master),
+            _ if name == master => (2, 1),
+            _ => (2, name),
+        };
+        format!("b-front-n{} r0w{queues}p2 0=10.0.0.{node}:30912", name - 1)
     };
     let fronts = [1, 2, 3].map(front).join("\n");
     format!("b r4w2p6 {}\n{fronts}", addresses(master))
@@ -176,7 +180,13 @@ fn the_front_of_an_unreachable_node_gets_another_nodes_address() {
     let third = [own[0], own[1], "b-front-n2 10.0.0.2:30912"];
     assert_eq!(fronts(&[3], &[]), third);
     // A node that reaches no majority may itself be partitioned.
-    assert_eq!(fronts(&[2, 3], &[]), own);
+    // Routes then list node 2 as broker 0, so the front with its name points at this node.
+    let exchanged = [
+        "b-front-n0 10.0.0.2:30912",
+        "b-front-n1 10.0.0.1:30912",
+        own[2],
+    ];
+    assert_eq!(fronts(&[2, 3], &[]), exchanged);
     // If the other nodes are known to be stopped, clients are sent here and get an error reply.
     let first =
         ["b-front-n0", "b-front-n1", "b-front-n2"].map(|name| format!("{name} 10.0.0.1:30912"));
@@ -206,7 +216,7 @@ fn with_a_group_address_the_route_never_changes() {
 fn a_failover_changes_no_name_and_the_leader_has_queues_under_one_name() {
     let config = config();
     let nodes = nodes(false);
-    let at = |leader: u64| route_with_fronts(leader, Some(leader));
+    let at = route_with_fronts;
     for node in 1..=3 {
         let steps = [
             ("before", view(node, Some(1), Some(1)), at(1)),
@@ -288,14 +298,14 @@ fn a_leader_whose_followers_are_silent_offers_the_queues_of_its_front() {
         ..inputs(&config, &view, &nodes)
     };
     let route = routing.topic("t", Some(&topic("t", 6)), false);
-    assert_eq!(text(route), route_with_fronts(2, None));
+    assert_eq!(text(route), route_with_fronts(2));
 }
 
 #[test]
 fn before_any_leader_is_known_a_node_lists_itself() {
     let config = config();
     let got = route(&config, &view(2, None, None), &nodes(false), "t");
-    assert_eq!(got, route_with_fronts(2, None));
+    assert_eq!(got, route_with_fronts(2));
 }
 
 #[test]
@@ -304,7 +314,7 @@ fn configured_peers_are_used_until_raft_knows_the_voters() {
     let mut early = view(2, None, None);
     early.voters.clear();
     let got = route(&config, &early, &nodes(false), "t");
-    assert_eq!(got, route_with_fronts(2, None));
+    assert_eq!(got, route_with_fronts(2));
 }
 
 #[test]
@@ -316,7 +326,7 @@ fn an_ordered_topic_has_no_fronts_and_lists_the_followers() {
     for (order, attributes, expected) in [
         (true, "", plain.clone()),
         (false, "+message.type=FIFO", plain),
-        (false, "+message.type=MIXED", route_with_fronts(2, Some(2))),
+        (false, "+message.type=MIXED", route_with_fronts(2)),
     ] {
         let declared = TopicConfig {
             order,
