@@ -172,9 +172,15 @@ pub(super) fn read_master_slave(
     let total = source.optional_number("totalReplicas")?;
     let mut policy = policy(source, total.unwrap_or(usize::MAX), 1, warnings)?;
     policy.total = total.unwrap_or(0);
+    let is_one_copy = total == Some(1) || source.value("inSyncReplicas") == Some("1");
+    // The in-sync set can shrink to the master alone.
+    let may_shrink =
+        policy.copies == Copies::AllInSync && source.value("minInSyncReplicas").is_none();
+    if role == Some("SYNC_MASTER") && may_shrink && !is_one_copy {
+        policy.in_sync_min = 2;
+    }
     if role == Some("SYNC_MASTER") && !policy.is_enabled {
-        let is_one_copy = total == Some(1) || source.value("inSyncReplicas").is_some();
-        if is_one_copy {
+        if is_one_copy || source.value("inSyncReplicas").is_some() {
             let text = "waits for no slave, because inSyncReplicas or totalReplicas is 1: remove \
                         that key, or set it to 2";
             warnings.push(source.warn("brokerRole", text));

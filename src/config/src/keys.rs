@@ -250,7 +250,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "Lowers `inSyncReplicas` to the number of in-sync replicas. No effect in controller \
              mode."),
         key("allAckInSyncStateSet", Candidates, Flag, Fixed("false"),
-            "Requires all in-sync replicas to store a message. `inSyncReplicas` is then ignored."),
+            "Requires all in-sync replicas to store a message. `inSyncReplicas` is then ignored. \
+             A `SYNC_MASTER` still needs one slave, unless you write `minInSyncReplicas=1`."),
         key("minInSyncReplicas", Candidates, REPLICAS, Fixed("1"),
             "Writes are refused if fewer replicas are in sync. Applies in controller mode, and \
              with either of the previous two keys."),

@@ -389,6 +389,14 @@ fn an_async_master_ignores_every_key_that_would_make_it_wait() {
 }
 
 #[test]
+fn a_sync_master_that_waits_for_all_in_sync_replicas_needs_two_copies() {
+    for (line, expected) in [("", 2), ("minInSyncReplicas=1", 1), ("totalReplicas=1", 1)] {
+        let text = format!("brokerRole=SYNC_MASTER\nallAckInSyncStateSet=true\n{line}\n");
+        assert_eq!(parse(&text).acks.copies_min(), expected, "{line}");
+    }
+}
+
+#[test]
 fn a_replication_key_that_changes_nothing_causes_one_warning() {
     const SYNC: &str = "brokerRole=SYNC_MASTER\n";
     const QUORUM: &str = "inSyncReplicas=2\n";
