@@ -297,7 +297,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The members of {{ $labels.consumer_group }} have different filters for {{ $labels.topic }}"
-          description: "They skip each other's messages. Give them the same subscription, or use separate groups."
+          description: "Their queues pause at a message that only some of them match. Give them the same subscription, or use separate groups."
       - alert: QuorumlogConsumersBehind
         expr: max by (cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds) > 600000
         for: 5m

@@ -63,19 +63,38 @@ def test_a_wider_filter_gets_all_new_matches(kind, place, groups, out):
     wait_for_all(consumer, send(leader.address, "new", (f"new-{n}" for n in range(24))))
 
 
-def test_members_with_different_filters_are_reported(groups, out):
-    group = groups.start(1, mode=no_mode, **NO_DISK_LIMITS)
+@pytest.mark.parametrize("leaving", ["tags", "wide"], ids=["adds", "removes"])
+def test_a_deployment_that_changes_a_tag_skips_nothing(leaving, groups, out):
+    group = groups.start(**slow_elections(), **NO_DISK_LIMITS)
     group.create_topic(TOPIC)
-    for kind in ["tags", "lite"]:
-        java(out, "JavaFilters", group.addresses("names"), TOPIC, kind)
+    leader = group.leader()
+    members = {}
+    for kind in ["tags", "wide"]:
+        (out / kind).mkdir()
+        members[kind] = java(out / kind, "JavaFilters", group.addresses("names"), TOPIC, kind)
+
+    def received():
+        return {body for member in members.values() for body in bodies(member)}
 
     def is_reported():
-        lines = web.get(group.nodes[0].url("metrics")).splitlines()
+        lines = web.get(leader.url("metrics")).splitlines()
         return any(line.startswith("quorumlog_filter_conflict{") for line in lines)
 
-    time.sleep(160)
-    assert not is_reported()
     wait_for(is_reported, True)
+    time.sleep(3)
+    added = send(leader.address, "new", (f"new-{n}" for n in range(40)))
+    later = send(leader.address, "old", (f"old-{n}" for n in range(8)))
+    # Each member has two queues, and those of the member with one tag pause.
+    wait_for(lambda: len(received()), 24)
+    time.sleep(3)
+    assert received() == set(bodies(members["wide"])) and len(received()) == 24
+
+    members[leaving].finish()
+    stopped = time.monotonic()
+    wanted = later | added if leaving == "tags" else later
+    wait_for(lambda: wanted - received(), set())
+    print(f"the queues resumed {time.monotonic() - stopped:.1f} s after the old member's exit")
+    wait_for(is_reported, False)
 
 
 @pytest.mark.parametrize("client", ["java", "go"])

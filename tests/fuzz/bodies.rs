@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use quorumlog_protocol::body::{CheckClientConfig, Heartbeat, LockBatch};
-use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::filter::{Filter, Verdict};
 use quorumlog_protocol::message::{
     Properties, Record, offset_message_id, parse_offset_message_id, push_batch_item, records,
     split_batch, tags_code,
@@ -55,7 +55,7 @@ fn check_text(text: &str) {
             .map(str::trim)
             .filter(|tag| !tag.is_empty())
         {
-            assert!(filter.matches(tags_code(Some(tag))));
+            assert_eq!(filter.by_tag(tags_code(Some(tag))), Verdict::Take);
         }
     }
     if let Some((host, position)) = parse_offset_message_id(text) {

@@ -376,6 +376,10 @@ registry! {
     YieldsAgain = "yields-again";
     /// A long poll keeps its filter after its group has subscribed with another one.
     OutdatedFilterSkips = "outdated-filter-skips";
+    /// A read moves past the messages that only another member's filter matches.
+    OtherFiltersIgnored = "other-filters-ignored";
+    /// An abandoned transaction becomes no dead letter.
+    AbandonedTransactionExpires = "abandoned-transaction-expires";
     /// A consumer with unfinished messages is forced to rebalance.
     BusyConsumerForced = "busy-consumer-forced";
     /// A consumer is forced to rebalance before it has committed its finished messages.

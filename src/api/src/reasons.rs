@@ -249,8 +249,8 @@ reasons! {
         "keep.unread does not protect the broadcasting consumers of {groups}. Set \
          consumeBroadcastEnable=false, or remove keep.unread";
     filters_conflict(groups) =
-        "the members of {groups} have different filters, so they skip each other's messages. Give \
-         all members of a group the same subscriptions (docs/reference/protocol.md#consumer-groups)";
+        "the members of {groups} have different filters, so their queues can pause. Give all \
+         members of a group the same subscriptions (docs/reference/protocol.md#consumer-groups)";
     limit_near(key, limit, used, percent) =
         "{key}={limit} has {used} in use, which is {percent}% of the usage at which a client is \
          rejected. Use less, or raise the limit (docs/reference/limits.md)";

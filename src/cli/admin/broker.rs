@@ -127,6 +127,12 @@ impl Broker {
         })
     }
 
+    /// Returns `false` if the broker group is known to have no delayed, timer or half message.
+    pub fn may_have_pending(&self) -> bool {
+        let info = self.execute(async |node| node.runtime_info().await);
+        !info.is_ok_and(|info| info.get("pendingBytes").is_some_and(|bytes| bytes == "0"))
+    }
+
     pub fn find_topic(&self, name: &str) -> Result<Option<TopicSettings>, CliError> {
         self.ask(&admin::topic(name))
     }

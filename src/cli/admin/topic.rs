@@ -309,13 +309,21 @@ fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliErro
         action += &format!(", although it is protected for {}", keepers.join(", "));
         plan["protected_groups"] = keepers.into();
     }
+    let has_pending = found.iter().any(|(broker, _)| broker.may_have_pending());
+    plan["may_have_pending_messages"] = has_pending.into();
+    if has_pending {
+        eprintln!(
+            "warning: the deletion neither counts nor deletes the delayed messages, timers and open \
+             transactions of {name}. They arrive if a topic of that name exists when they are due"
+        );
+    }
     if !cluster.confirm(confirm, &found, &plan, &action)? {
         return Ok(());
     }
     let request = admin::delete_topic(name);
     cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
     let count = message_count(&found);
-    let json = json!({"topic": name, "messages": count});
+    let json = json!({"topic": name, "messages": count, "may_have_pending_messages": has_pending});
     let text = format!("deleted topic {name} with {}", counted(count, "message"));
     cluster.print_change(&found, &json, &text)
 }

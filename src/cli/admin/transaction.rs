@@ -5,7 +5,9 @@ use std::ops::Range;
 
 use quorumlog_client::admin;
 use quorumlog_protocol::message::{offset_message_id, records};
-use quorumlog_protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
+use quorumlog_protocol::names::{
+    TRANSACTION_DLQ_TOPIC, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_GROUP,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -36,11 +38,11 @@ pub(crate) enum TransactionCommand {
     Commit(Selection),
     /// Roll back open transactions: their messages are discarded
     Rollback(Selection),
-    /// Move open transactions to TRANS_CHECK_MAX_TIME_TOPIC, from where they can be resumed
+    /// Make open transactions dead letters of CID_RMQ_SYS_TRANS, from where they can be resumed
     Abandon(Selection),
     /// Open an abandoned transaction again, so that its producer is asked for the outcome
     Resume {
-        /// The unique id or a key of the message in TRANS_CHECK_MAX_TIME_TOPIC
+        /// The unique id or a key of its message
         key: String,
         #[command(flatten)]
         common: Common,
@@ -293,14 +295,19 @@ fn resolve_in(
 
 /// Resumes the most recently abandoned transaction whose message has `key`.
 fn resume(cluster: &Cluster, key: &str) -> Result<(), CliError> {
-    let found = cluster.ask(|broker| broker.ask(&admin::abandoned_transaction(key)))?;
+    let found = cluster.ask(|broker| {
+        let in_topic = |topic| broker.ask(&admin::abandoned_transaction(topic, key));
+        // The dead letter outlives the first copy.
+        in_topic(TRANSACTION_GIVEN_UP_TOPIC)?
+            .map_or_else(|| in_topic(TRANSACTION_DLQ_TOPIC), |found| Ok(Some(found)))
+    })?;
     let found = found
         .iter()
         .filter_map(|(broker, reply)| Some((broker, records(reply.as_ref()?).pop()?.ok()?)));
     let Some((broker, record)) = found.max_by_key(|(_, record)| record.store_ms()) else {
         return Err(cluster.absent(format!(
-            "no abandoned transaction has the key or unique id {key}. See `quorumlog read \
-             {TRANSACTION_GIVEN_UP_TOPIC}`"
+            "no abandoned transaction has the key or unique id {key}. See `quorumlog dead-letter \
+             list {TRANSACTION_GROUP}`"
         )));
     };
     let id = offset_message_id(record.store_host(), record.physical_offset() as u64);

@@ -10,6 +10,7 @@ use quorumlog_protocol::remarks::RemarkCause;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
+use super::admin;
 use super::connection::Connection;
 use super::error::ClientError;
 use super::exchange::RawRequest;
@@ -188,6 +189,34 @@ impl Connection {
             .with("order", false)
             .with("attributes", "");
         self.call(&request).await.map(drop)
+    }
+
+    /// Returns whether a group is abandoned in a topic: one of its offsets in `queues` is below the
+    /// minimum, and none is above. Such a group holds no message.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails.
+    pub async fn is_abandoned(
+        &self,
+        group: &str,
+        topic: &str,
+        queues: impl IntoIterator<Item = i32>,
+    ) -> Result<bool, ClientError> {
+        let mut is_below_min = false;
+        for queue in queues {
+            if let Some(offset) = self
+                .ask(&admin::committed_offset(group, topic, queue))
+                .await?
+            {
+                let min = self.ask(&admin::min_offset(topic, queue)).await?;
+                if offset > min {
+                    return Ok(false);
+                }
+                is_below_min |= offset < min;
+            }
+        }
+        Ok(is_below_min)
     }
 
     /// Returns the broker's runtime info, without the values that are expensive to compute.

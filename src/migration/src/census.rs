@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_client::rocketmq::tables::Tables;
-use quorumlog_client::{Pull, admin};
+use quorumlog_client::{Connection, Pull, admin};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::names::{self, TOOLS_GROUP};
 use quorumlog_protocol::permission::PERM_READ;
@@ -181,6 +181,36 @@ impl Census {
             .map_or(Presence::Absent, |members| {
                 members.presence(reader, broker, topic, self.read_queues(broker, topic))
             })
+    }
+
+    /// Returns whether a group has no consumer, and is abandoned in a topic of each of the `brokers`
+    /// in which it has offsets.
+    pub async fn is_abandoned(
+        &self,
+        brokers: &[Broker],
+        group: &str,
+        topic: &str,
+    ) -> Result<bool, MoveError> {
+        if self.consumers.groups.contains_key(group) {
+            return Ok(false);
+        }
+        let mut is_abandoned = false;
+        for broker in brokers {
+            let queues = 0..self.read_queues(broker.name(), topic);
+            let tables = &self.tables[broker.name()];
+            if queues
+                .clone()
+                .any(|queue| tables.offset(topic, group, queue).is_some())
+            {
+                let ask =
+                    async |node: &Connection| node.is_abandoned(group, topic, queues.clone()).await;
+                is_abandoned = Box::pin(broker.execute(ask)).await?;
+                if !is_abandoned {
+                    break;
+                }
+            }
+        }
+        Ok(is_abandoned)
     }
 
     /// Reads the queues of `topics` in one of the observed broker groups.

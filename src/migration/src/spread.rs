@@ -3,6 +3,7 @@
 //! 1. The accounts come first, because a topic's route leads clients to the group.
 //! 2. The consumer groups and the topics are created. A new topic has only read queues.
 //! 3. Each clustering group gets the offset 0 there, so it misses nothing, however late it starts.
+//!    An abandoned group gets none.
 //! 4. The connected consumers find the queues. A broadcasting consumer starts at the end of a
 //!    queue that it finds, so the queues must still be empty.
 //! 5. The topics get their write queues.
@@ -242,7 +243,13 @@ impl<'a> Spread<'a> {
                 .filter(|reader| reader.client.is_none())
             {
                 let group = &reader.group;
-                if plan.groups.contains_key(group) && !started.contains(group) {
+                // An offset would make an abandoned group a reader, which holds the target's log.
+                if plan.groups.contains_key(group)
+                    && !started.contains(group)
+                    && !census
+                        .is_abandoned(&brokers[..brokers.len() - 1], group, name)
+                        .await?
+                {
                     start_at_zero(target, &census, topic, group).await?;
                     started.insert(group.clone());
                 }

@@ -26,6 +26,11 @@ pub const KEEP_UNREAD: &str = "keep.unread";
 /// The group attribute with the topics whose unread messages expire, separated by `;`, or
 /// [`ALL_TOPICS`]. RocketMQ does not have it.
 pub const RELEASE_UNREAD: &str = "release.unread";
+/// The group attribute that chooses whether members with different filters `wait` for each other,
+/// or [skip](SKIP) each other's messages. RocketMQ does not have it, and always skips.
+pub const FILTER_CONFLICT: &str = "filter.conflict";
+/// The value of [`FILTER_CONFLICT`] that gives RocketMQ's behavior.
+pub const SKIP: &str = "skip";
 /// The value of [`RELEASE_UNREAD`] that names every topic.
 pub const ALL_TOPICS: &str = "*";
 /// The value of [`MESSAGE_TYPE`] for a topic whose queue ids are priorities.
@@ -103,6 +108,7 @@ pub fn check(scope: Scope, key: &str, value: &str) -> Result<(), AttributeError>
             "fileReservedTime sets the retention of all topics",
         )),
         (Scope::Group, PRIORITY_FACTOR, _) => percentage(value).map(drop).ok_or(NoPercentage),
+        (Scope::Group, FILTER_CONFLICT, _) => one_of(&["wait", SKIP]),
         (Scope::Group, RELEASE_UNREAD, ALL_TOPICS) => Ok(()),
         (Scope::Group, KEEP_UNREAD | RELEASE_UNREAD, _) => is_topic_list(value).ok_or(NoTopics),
         _ if key.starts_with("lite.") => Err(Unsupported(NO_LITE_TOPICS)),
@@ -162,6 +168,8 @@ mod tests {
             (Group, "keep.unread=a;%DLQ%b", Ok(true)),
             (Group, "keep.unread=a,b", Err("separated by ';'")),
             (Group, "release.unread=*", Ok(true)),
+            (Group, "filter.conflict=skip", Ok(true)),
+            (Group, "filter.conflict=true", Err("wait, skip")),
             (Group, "keep.unread=*", Err("list of topics")),
             (Group, "keep.unread=", Err("list of topics")),
             (Group, "keep.unread=SCHEDULE_TOPIC_XXXX", Err("can consume")),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::message::tags_code;
+use super::message::{Properties, tags_code};
 use super::sql::Sql;
 
 /// Separator of the tags in an expression.
@@ -22,6 +22,45 @@ pub enum Filter {
     Codes(Arc<[i32]>),
     /// Matches the messages whose properties satisfy an SQL92 expression.
     Sql(Arc<Sql>),
+    /// The filter of a member whose group has other filters too.
+    Disputed(Arc<Dispute>),
+}
+
+/// The filters of the members that share the offsets of a topic. None of them is a dispute itself.
+#[derive(Debug, PartialEq)]
+pub struct Dispute {
+    /// The filter of the reading member. If that member is unknown, each filter that it may have.
+    pub own: Vec<Filter>,
+    /// The filters of the other members.
+    pub others: Vec<Filter>,
+}
+
+/// The effect of a message on a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The read returns the message.
+    Take,
+    /// The read moves past the message.
+    Skip,
+    /// The read ends before the message, because only another member may want it.
+    Stop,
+}
+
+impl Dispute {
+    fn all(&self) -> impl Iterator<Item = &Filter> {
+        self.own.iter().chain(&self.others)
+    }
+
+    fn verdict(&self, of: impl Fn(&Filter) -> Verdict) -> Verdict {
+        let takes = |filter| of(filter) == Verdict::Take;
+        if self.own.iter().all(takes) {
+            Verdict::Take
+        } else if self.all().any(takes) {
+            Verdict::Stop
+        } else {
+            Verdict::Skip
+        }
+    }
 }
 
 /// A tag expression consists only of separators. The client gets `SUBSCRIPTION_PARSE_FAILED`.
@@ -62,12 +101,34 @@ impl Filter {
         Ok(Filter::Codes(codes.into()))
     }
 
-    /// Returns whether a message with this tags code can match. A message without a tag has code 0.
-    /// An SQL92 filter returns `true`, because it is evaluated on the properties later.
-    pub fn matches(&self, code: i64) -> bool {
+    /// Returns the number of SQL92 comparisons for each message. If it is not 0, only
+    /// [`Filter::by_properties`] decides about a message.
+    pub fn comparisons(&self) -> usize {
         match self {
-            Filter::All | Filter::Sql(_) => true,
-            Filter::Codes(codes) => codes.binary_search(&(code as i32)).is_ok(),
+            Filter::All | Filter::Codes(_) => 0,
+            Filter::Sql(sql) => sql.comparisons().max(1),
+            Filter::Disputed(dispute) => dispute.all().map(Filter::comparisons).sum(),
+        }
+    }
+
+    /// Decides about a message by its tags code, which is 0 without a tag. An SQL92 filter takes
+    /// every message, because it is evaluated on the properties later.
+    #[inline]
+    pub fn by_tag(&self, code: i64) -> Verdict {
+        match self {
+            Filter::Codes(codes) if codes.binary_search(&(code as i32)).is_err() => Verdict::Skip,
+            Filter::All | Filter::Codes(_) | Filter::Sql(_) => Verdict::Take,
+            Filter::Disputed(dispute) => dispute.verdict(|filter| filter.by_tag(code)),
+        }
+    }
+
+    /// Decides about a message by its properties.
+    pub fn by_properties(&self, properties: Properties<'_>) -> Verdict {
+        match self {
+            Filter::Sql(sql) if !sql.matches(properties) => Verdict::Skip,
+            Filter::All | Filter::Sql(_) => Verdict::Take,
+            Filter::Codes(_) => self.by_tag(tags_code(properties.hot().tags)),
+            Filter::Disputed(dispute) => dispute.verdict(|filter| filter.by_properties(properties)),
         }
     }
 }
@@ -78,6 +139,42 @@ mod tests {
 
     fn code(tag: &str) -> i64 {
         tags_code(Some(tag))
+    }
+
+    impl Filter {
+        fn matches(&self, code: i64) -> bool {
+            self.by_tag(code) == Verdict::Take
+        }
+    }
+
+    #[test]
+    fn a_read_stops_before_a_message_that_only_another_member_may_want() {
+        use Verdict::{Skip, Stop, Take};
+        let parse = |text: &str| match text.contains('=') {
+            true => Filter::Sql(Sql::parse(text).unwrap().into()),
+            false => Filter::tags(text).unwrap(),
+        };
+        // The last column has the verdicts about the tags A, B and C.
+        for (own, others, expected) in [
+            (&["A"][..], &["A||B"][..], [Take, Stop, Skip]),
+            (&["A||B"], &["A"], [Take, Take, Skip]),
+            (&["A"], &["*"], [Take, Stop, Stop]),
+            (&["A", "A||B"], &[], [Take, Stop, Skip]),
+            (&["TAGS = 'A'"], &["C"], [Take, Skip, Stop]),
+            (&["A"], &["TAGS = 'B'"], [Take, Stop, Skip]),
+        ] {
+            let [own, others] = [own, others].map(|all| all.iter().copied().map(parse).collect());
+            let filter = Filter::Disputed(Dispute { own, others }.into());
+            let of =
+                |tag| filter.by_properties(Properties(format!("TAGS\x01{tag}\x02").as_bytes()));
+            assert_eq!(["A", "B", "C"].map(of), expected, "{filter:?}");
+            if filter.comparisons() == 0 {
+                assert_eq!(
+                    ["A", "B", "C"].map(|tag| filter.by_tag(code(tag))),
+                    expected
+                );
+            }
+        }
     }
 
     #[test]

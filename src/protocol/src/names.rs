@@ -44,6 +44,10 @@ pub const TRANSACTION_HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 pub const TRANSACTION_OP_TOPIC: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";
 /// The topic that receives half messages whose transactions were never resolved.
 pub const TRANSACTION_GIVEN_UP_TOPIC: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
+/// The system group whose dead letters are the abandoned transactions.
+pub const TRANSACTION_GROUP: &str = "CID_RMQ_SYS_TRANS";
+/// The dead-letter topic of [`TRANSACTION_GROUP`].
+pub const TRANSACTION_DLQ_TOPIC: &str = "%DLQ%CID_RMQ_SYS_TRANS";
 /// RocketMQ's consumer group for tools. No offsets are committed for it.
 pub const TOOLS_GROUP: &str = "TOOLS_CONSUMER";
 
@@ -82,7 +86,7 @@ const SYSTEM_GROUPS: [&str; 8] = [
     "CID_ONSAPI_PULL",
     "CID_ONSAPI_PERMISSION",
     "CID_ONSAPI_OWNER",
-    "CID_RMQ_SYS_TRANS",
+    TRANSACTION_GROUP,
 ];
 
 /// Maximum number of characters of an invalid name that a remark quotes.
@@ -238,7 +242,12 @@ pub fn is_pending_topic(topic: &str) -> bool {
 /// Returns whether `topic` is a system topic that stores messages which were sent to other topics.
 pub fn holds_other_topics(topic: &str) -> bool {
     is_pending_topic(topic)
-        || [TRANSACTION_GIVEN_UP_TOPIC, DELETED_BEFORE_DELIVERY].contains(&topic)
+        || [
+            TRANSACTION_GIVEN_UP_TOPIC,
+            TRANSACTION_DLQ_TOPIC,
+            DELETED_BEFORE_DELIVERY,
+        ]
+        .contains(&topic)
 }
 
 /// Returns the group that a retry or dead-letter topic belongs to.
@@ -258,7 +267,7 @@ pub fn missing_topic_remark(topic: &str) -> String {
 
 /// Returns whether sends to `topic` are rejected with `NO_PERMISSION`.
 pub fn is_not_sendable(topic: &str) -> bool {
-    NOT_SENDABLE.contains(&topic)
+    NOT_SENDABLE.contains(&topic) || topic == TRANSACTION_DLQ_TOPIC
 }
 
 /// Returns RocketMQ's remark for a send to a forbidden topic.

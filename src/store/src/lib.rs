@@ -157,6 +157,21 @@ impl Store {
         topics
     }
 
+    /// Returns the number of the next topic that is created. The numbers only rise.
+    pub fn topics_created(&self) -> u64 {
+        self.shared.read().metadata.next_incarnation
+    }
+
+    /// Returns the topics that were created with these [numbers](Store::topics_created).
+    pub fn topics_created_as(&self, numbers: std::ops::Range<u64>) -> Vec<TopicConfig> {
+        let state = self.shared.read();
+        let new = state
+            .topics
+            .iter()
+            .filter(|topic| numbers.contains(&topic.incarnation));
+        new.map(|topic| topic.config.clone()).collect()
+    }
+
     /// Returns the names of all topics, sorted.
     pub fn topic_names(&self) -> Vec<String> {
         let name = |topic: &state::Topic| topic.config.name.clone();

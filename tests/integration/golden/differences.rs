@@ -38,6 +38,13 @@ const fn expected(
 
 const EXPECTED: &[Expected] = &[
     expected(
+        &["raw_members"],
+        203,
+        &["body .conflictingTopics is new"],
+        "The list of a group's connections names the topics for which its members have different \
+         filters",
+    ),
+    expected(
         &[
             "cpp_push",
             "go_push",

@@ -3,6 +3,7 @@
 mod bad_input;
 mod client_calls;
 mod delay;
+mod filter_conflicts;
 mod group_settings;
 mod groups;
 mod grpc;

@@ -1,4 +1,4 @@
-//! Subscriptions and permissions that change while a poll waits, and members whose filters differ.
+//! Subscriptions and permissions that change while a poll waits.
 
 use quorumlog_protocol::codes::{request, response};
 use quorumlog_protocol::grpc::{FilterExpression, FilterType, ReceiveMessageRequest};
@@ -15,7 +15,7 @@ async fn subscribe_to(to: &Connection, client: &str, tags: &str, version: i64) {
 }
 
 /// Returns the leader and a follower, each with a new group whose topic is empty.
-async fn places(follower_reads: bool) -> Vec<(Cluster, usize)> {
+pub async fn places(follower_reads: bool) -> Vec<(Cluster, usize)> {
     let mut places = Vec::new();
     for is_at_leader in [true, false] {
         let setup = Setup::default().with("slaveReadEnable", &follower_reads.to_string());
@@ -174,35 +174,5 @@ async fn a_waiting_pull_gets_no_message_after_its_group_was_paused() {
         };
         let (pulled, ()) = tokio::join!(to.pull(&pull), pause);
         assert_code(pulled, response::NO_PERMISSION);
-    }
-}
-
-#[apply(simulated)]
-async fn different_filters_are_reported_only_while_they_last() {
-    let cluster = Setup::single().start("t", 1).await;
-    let to = cluster.connect(0).await;
-    // Columns: the tags of the second member, the further minutes, and whether that is reported.
-    for (version, (tags, minutes, expected)) in (2..).zip([
-        ("b || a", 4, false),
-        ("c", 2, false),
-        ("c", 2, true),
-        ("a||b", 1, false),
-        ("c", 2, false),
-    ]) {
-        for _ in 0..minutes {
-            subscribe_to(&to, "first", "a||b", 1).await;
-            subscribe_to(&to, "second", tags, version).await;
-            sleep(60 * SECOND).await;
-        }
-        let report = group_report_of(&to).await;
-        let mut warnings = report.reports().flat_map(|node| &node.warnings);
-        assert_eq!(
-            warnings.any(|text| text.contains("g (t)")),
-            expected,
-            "{version}"
-        );
-        let members = Frame::request(request::GET_CONSUMER_CONNECTION_LIST);
-        let members = json_of(&to, members.with("consumerGroup", "g")).await;
-        assert_eq!(members["conflictingTopics"] == json!(["t"]), expected);
     }
 }

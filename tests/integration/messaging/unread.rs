@@ -25,7 +25,7 @@ async fn send(to: &Connection, queue: i32, key: &str) -> i64 {
 }
 
 /// Seals several segments, and gives retention the time to delete them.
-async fn turn_over(to: &Connection) {
+pub async fn turn_over(to: &Connection) {
     create_topic(to, "bulk").await;
     let first = to.max_offset("bulk", 0).await.unwrap();
     for number in first..first + 10 {
@@ -66,8 +66,7 @@ type Kind = (&'static str, &'static str, bool);
 const PUSH: Kind = ("CONSUME_PASSIVELY", "CLUSTERING", true);
 const LITE_PULL: Kind = ("CONSUME_ACTIVELY", "CLUSTERING", false);
 
-/// Sends a heartbeat, and pulls a queue at its end without a commit.
-async fn pull_once(to: &Connection, group: &str, (kind, model, retries): Kind, queue: i32) {
+async fn heartbeat(to: &Connection, group: &str, (kind, model, retries): Kind) {
     let mut topics = vec!["t".to_string()];
     topics.extend(retries.then(|| format!("%RETRY%{group}")));
     let subscription = |topic| json!({"topic": topic, "subString": "*", "subVersion": 1});
@@ -75,6 +74,11 @@ async fn pull_once(to: &Connection, group: &str, (kind, model, retries): Kind, q
         "subscriptionDataSet": Vec::from_iter(topics.iter().map(subscription))});
     let body = json!({"clientID": group, "consumerDataSet": [member]}).to_string();
     call_ok(to, Frame::request(request::HEART_BEAT).with_body(body)).await;
+}
+
+/// Sends a heartbeat, and pulls a queue at its end without a commit.
+async fn pull_once(to: &Connection, group: &str, kind: Kind, queue: i32) {
+    heartbeat(to, group, kind).await;
     let end = to.max_offset("t", queue).await.unwrap();
     to.pull(&Pull::new(group, "t", queue, end)).await.unwrap();
     sleep(Duration::from_secs(1)).await;
@@ -171,6 +175,37 @@ async fn a_first_pull_stores_the_start_of_a_new_group_and_replays_nothing() {
 }
 
 #[apply(simulated)]
+async fn a_pull_consumer_reads_all_queues_from_its_first_progress_on() {
+    let cluster = expiring(3).start("t", 2).await;
+    let (to, follower) = (
+        cluster.connect_leader().await,
+        cluster.connect_follower().await,
+    );
+    send(&to, 1, "deleted").await;
+    turn_over(&to).await;
+    let old = send(&to, 1, "old").await;
+    let received = send(&to, 0, "received").await;
+    pull_once(&to, "lite", LITE_PULL, 1).await;
+    // The client first sends back the response to its offset query.
+    for (offset, expected) in [
+        (received, [None, None]),
+        (received + 1, [Some(1), Some(old + 1)]),
+    ] {
+        let commit = Frame::request(request::UPDATE_CONSUMER_OFFSET).with("consumerGroup", "lite");
+        let commit = commit
+            .with("topic", "t")
+            .with("queueId", 0)
+            .with("commitOffset", offset);
+        follower.one_way(commit).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(
+            [stored(&to, "lite", 0).await, stored(&to, "lite", 1).await],
+            expected
+        );
+    }
+}
+
+#[apply(simulated)]
 async fn a_release_lasts_whatever_the_group_commits_and_leaves_its_other_topics() {
     let cluster = expiring(3).start("t", 1).await;
     let to = cluster.connect_follower().await;
@@ -220,28 +255,46 @@ async fn groups_with_one_prefix_are_released_by_the_pattern_that_status_prints()
 }
 
 #[apply(simulated)]
-async fn an_abandoned_group_holds_nothing_until_a_member_pulls() {
-    let cluster = expiring(1).start("t", 1).await;
-    let to = cluster.connect(0).await;
-    become_reader(&to, "old").await;
-    // The offsets of a deleted group stay, and hold nothing.
-    let delete = Frame::request(request::DELETE_SUBSCRIPTIONGROUP);
-    call_ok(&to, delete.with("groupName", "old")).await;
-    send(&to, 0, "a").await;
-    turn_over(&to).await;
-    update_group(&to, "old", json!({})).await;
-    send(&to, 0, "b").await;
-    turn_over(&to).await;
-    assert_eq!(first(&to).await, 2);
-    let warnings = warnings(&to).await;
-    assert!(warnings.contains("abandoned"), "{warnings}");
+async fn an_abandoned_group_holds_nothing_until_a_member_returns() {
+    for member in ["lite pull", "Go", "POP"] {
+        let cluster = expiring(1).start("t", 1).await;
+        let to = cluster.connect(0).await;
+        become_reader(&to, "old").await;
+        // The offsets of a deleted group stay, and hold nothing.
+        let delete = Frame::request(request::DELETE_SUBSCRIPTIONGROUP);
+        call_ok(&to, delete.with("groupName", "old")).await;
+        send(&to, 0, "a").await;
+        turn_over(&to).await;
+        update_group(&to, "old", json!({})).await;
+        send(&to, 0, "b").await;
+        turn_over(&to).await;
+        assert_eq!(first(&to).await, 2);
+        let warnings = warnings(&to).await;
+        assert!(warnings.contains("abandoned"), "{warnings}");
 
-    pull_once(&to, "old", LITE_PULL, 0).await;
-    // The client repeats the commit of its last message.
-    to.commit_offset("old", "t", 0, 0).await.unwrap();
-    send(&to, 0, "c").await;
-    turn_over(&to).await;
-    assert_eq!(first(&to).await, 2);
+        match member {
+            "POP" => assert_eq!(pop(&to, "old").await, 0),
+            "Go" => {
+                heartbeat(&to, "old", PUSH).await;
+                let commit = Some(0);
+                _ = to
+                    .pull(&Pull {
+                        commit,
+                        ..Pull::new("old", "t", 0, 0)
+                    })
+                    .await;
+            }
+            _ => {
+                pull_once(&to, "old", LITE_PULL, 0).await;
+                // The client repeats the commit of its last message.
+                to.commit_offset("old", "t", 0, 0).await.unwrap();
+            }
+        }
+        sleep(Duration::from_secs(1)).await;
+        send(&to, 0, "c").await;
+        turn_over(&to).await;
+        assert_eq!(first(&to).await, 2, "{member}");
+    }
 }
 
 #[apply(simulated)]

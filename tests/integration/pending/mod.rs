@@ -1,5 +1,6 @@
 //! Delayed, timer and half messages under retention, at their limits, and under administration.
 
+mod abandoned;
 mod cancellation;
 mod checks;
 mod grpc_outcomes;

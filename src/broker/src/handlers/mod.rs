@@ -20,6 +20,7 @@ mod retention;
 pub mod status;
 
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorumlog_api::{ClientRequest, ClientResponse, RequestKind};
@@ -27,6 +28,7 @@ use quorumlog_config::Config;
 use quorumlog_raft::Group;
 use quorumlog_runtime::tasks::Tasks;
 use quorumlog_store::Store;
+use tokio::time::sleep;
 
 pub(crate) use self::admin::controller_metadata;
 pub(crate) use self::admin::groups::requested_group;
@@ -79,18 +81,46 @@ pub(crate) fn connection_closed(node: &Node, connection_id: u64) {
     node.naming.registry().connection_closed(connection_id);
 }
 
+/// The pause of a parked poll whose group has different filters. Its queue can have a message that
+/// waits for another member, so the poll would keep asking the leader.
+const CONFLICT_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Implements [`Observers::parked`].
 fn watch_parked<'a>(
     node: &'a Node,
     request: &Request,
     empty: &ClientResponse,
 ) -> BoxFuture<'a, PollClaim<'a>> {
+    let has_conflict = filtered_source(request).is_some_and(|(group, topic)| {
+        node.clients
+            .registry()
+            .registered(group, topic)
+            .has_conflict
+    });
     let request = request.clone();
-    match empty {
+    let watch: BoxFuture<'a, _> = match empty {
         ClientResponse::Pull(empty) if request.body.kind() == RequestKind::Pull => {
             Box::pin(pull::parked::watch(&node.pull, request, empty.next))
         }
         _ => Box::pin(pop::watch_parked(&node.pop, request)),
+    };
+    if !has_conflict {
+        return watch;
+    }
+    Box::pin(async {
+        sleep(CONFLICT_POLL_INTERVAL).await;
+        watch.await
+    })
+}
+
+/// Returns the group and the topic of a poll that can move past messages.
+fn filtered_source(request: &Request) -> Option<(&str, &str)> {
+    match &request.body {
+        ClientRequest::Pull(pull) => Some((&pull.group, &pull.topic)),
+        ClientRequest::Pop(pop) if !clients::subscription::selects_all(&pop.expression) => {
+            Some((&pop.source.group, &pop.source.topic))
+        }
+        _ => None,
     }
 }
 
@@ -123,6 +153,7 @@ pub(crate) fn start(
         Observers {
             admitted: |node, request| {
                 clients::membership::identify(&node.clients, request);
+                pull::first_offset::drop_echo(&node.pull, request);
                 pull::read::commit_offset(&node.pull, request);
                 pull::lost_pulls::observe(&node.pull, request);
             },
@@ -131,14 +162,7 @@ pub(crate) fn start(
             },
             parked: watch_parked,
             filter_change: |node, request| {
-                let (group, topic) = match &request.body {
-                    ClientRequest::Pull(pull) => (&pull.group, &pull.topic),
-                    // Without a filter, a pop moves past no message.
-                    ClientRequest::Pop(pop) if !matches!(pop.expression.as_str(), "" | "*") => {
-                        (&pop.source.group, &pop.source.topic)
-                    }
-                    _ => return None,
-                };
+                let (group, topic) = filtered_source(request)?;
                 Some(node.clients.registry().filter_change(group, topic))
             },
             unmoved: |node, request| match request.body.kind() {

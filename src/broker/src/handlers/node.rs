@@ -38,7 +38,12 @@ impl Node {
         let clients = Arc::new(Clients::new(shared()));
         let naming = Arc::new(Naming::new(shared()));
         let pending = Arc::new(Pending::new(shared(), clients.clone()));
-        let retention = Arc::new(Retention::new(shared(), clients.clone(), pending.clone()));
+        let retention = Arc::new(Retention::new(
+            shared(),
+            clients.clone(),
+            naming.clone(),
+            pending.clone(),
+        ));
         let status = Arc::new(Reporting::new(shared(), clients.clone(), retention.clone()));
         Node {
             produce: Produce::new(shared(), clients.clone(), pending.clone()).into(),

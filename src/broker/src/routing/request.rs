@@ -30,6 +30,8 @@ pub(crate) struct Request {
     pub caller: Caller,
     /// The client's connection, if the client is connected to this node.
     pub channel: Option<Arc<dyn ClientChannel>>,
+    /// Whether a local client has sent the request, and expects no response.
+    pub is_one_way: bool,
     /// The size of the request as it was received, in bytes.
     pub wire_bytes: usize,
     /// Upper bound on the size of a write's outcome in bytes, if it can exceed that of the request.
@@ -64,6 +66,7 @@ impl Request {
             body,
             caller,
             channel: None,
+            is_one_way: false,
             wire_bytes: 0,
             outcome_bytes: 0,
             forwarded_by: None,

@@ -84,7 +84,7 @@ impl<N: Send + Sync> Router<N> {
             let last_client = &self.stats().last_client;
             last_client.record(request.caller.address, request.arrived);
         }
-        (self.observers.admitted)(&self.node, &request);
+        (self.observers.admitted)(&self.node, &mut request);
         // A request that waits must not keep the transport's whole receive buffer alive.
         request.body.detach();
         if endpoint.is_write() {

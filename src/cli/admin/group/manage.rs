@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use quorumlog_api::reasons;
 use quorumlog_client::admin;
 use quorumlog_protocol::attributes::{
-    self, ALL_TOPICS, KEEP_UNREAD, PRIORITY_FACTOR, RELEASE_UNREAD, Scope, has_effect,
+    self, ALL_TOPICS, FILTER_CONFLICT, KEEP_UNREAD, PRIORITY_FACTOR, RELEASE_UNREAD, Scope,
+    has_effect,
 };
 use quorumlog_protocol::body::connections::CONFLICTING_TOPICS;
 use quorumlog_protocol::body::groups::GroupSettings;
@@ -28,7 +29,12 @@ type Settings = Map<String, Value>;
 const NOT_SETTINGS: [&str; 2] = ["groupName", "attributes"];
 
 /// The attributes that the commands treat as settings.
-const ATTRIBUTES: [&str; 3] = [KEEP_UNREAD, RELEASE_UNREAD, PRIORITY_FACTOR];
+const ATTRIBUTES: [&str; 4] = [
+    KEEP_UNREAD,
+    RELEASE_UNREAD,
+    FILTER_CONFLICT,
+    PRIORITY_FACTOR,
+];
 
 const KEYS_HELP: &str = "Common keys (`quorumlog group show` lists all):
   retryMaxTimes=16                Retries before a dead letter, unless the consumer sets a limit
@@ -36,6 +42,7 @@ const KEYS_HELP: &str = "Common keys (`quorumlog group show` lists all):
   consumeMessageOrderly=false     true delivers in order to gRPC consumers
   keep.unread=TOPIC,TOPIC         No size limit deletes unread messages; - ends that
   release.unread=TOPIC,TOPIC      Unread messages expire (see `group release`); - ends that
+  filter.conflict=wait            skip lets members with different filters skip messages
   priority.factor=100             The percentage of pops that follow the priorities of a topic
   brokerId=0                      The broker from which consumers read
   whichBrokerWhenConsumeSlowly=1  The broker from which they read a large backlog";
@@ -268,7 +275,7 @@ struct GroupOutput<'a> {
     conflicting_topics: Option<Vec<String>>,
 }
 
-/// Returns the topics for which the members of a group have long had different filters.
+/// Returns the topics for which the members of a group have different filters.
 fn conflicting_topics(broker: &Broker, group: &str) -> Option<Vec<String>> {
     let topics = broker.consumer_connections(group).ok()?[CONFLICTING_TOPICS].clone();
     Some(serde_json::from_value(topics).unwrap_or_default())
@@ -497,6 +504,8 @@ struct Holdings {
     /// The number of messages in the dead-letter topic.
     dead_letters: i64,
     is_protected: bool,
+    /// Whether a retry may still wait for its delay. The deletion of the group leaves such a retry.
+    may_have_pending: bool,
 }
 
 fn holdings(broker: &Broker, group: &str) -> Result<Option<Holdings>, CliError> {
@@ -509,6 +518,7 @@ fn holdings(broker: &Broker, group: &str) -> Result<Option<Holdings>, CliError> 
         lag: lag(&broker.progress(group, None)?),
         dead_letters: queues.transpose()?.iter().flatten().map(messages).sum(),
         is_protected: !kept_topics(&settings).is_empty(),
+        may_have_pending: broker.may_have_pending(),
     }))
 }
 
@@ -529,14 +539,15 @@ fn describe(group: &str, found: &PerGroup<'_, Holdings>) -> (Value, String) {
     let lag: i64 = found.iter().map(|(_, held)| held.lag).sum();
     let letters = found.iter().map(|(_, held)| held.dead_letters).sum();
     let is_protected = found.iter().any(|(_, held)| held.is_protected);
+    let has_pending = found.iter().any(|(_, held)| held.may_have_pending);
     let kind = if is_protected { "the protected " } else { "" };
     let text = format!(
-        "{kind}group {group} with its offsets (lag {lag}), its retries and its dead-letter topic ({})",
+        "{kind}group {group} with its offsets (lag {lag}), its due retries and its dead-letter topic ({})",
         counted(letters, "message")
     );
     (
         json!({"group": group, "lag": lag, "dead_letter_topic_messages": letters,
-            "protected": is_protected}),
+            "protected": is_protected, "may_have_pending_messages": has_pending}),
         text,
     )
 }
@@ -545,6 +556,12 @@ fn delete(cluster: &Cluster, group: &str, confirm: Confirm) -> Result<(), CliErr
     let mut found = cluster.find(|broker| holdings(broker, group), no_such_group(group))?;
     require_idle(cluster, group)?;
     let (plan, what) = describe(group, &found);
+    if found.iter().any(|(_, held)| held.may_have_pending) {
+        eprintln!(
+            "warning: the deletion leaves the retries of {group} that still wait for their delay. A \
+             new group of that name receives them"
+        );
+    }
     if !cluster.confirm(confirm, &found, &plan, &format!("delete {what}"))? {
         return Ok(());
     }

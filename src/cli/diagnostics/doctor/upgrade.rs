@@ -81,33 +81,13 @@ async fn stopped_readers(node: &Connection, config: &Config) -> Result<Vec<Strin
             queues.push(queue.queue_id);
         }
         for (topic, (lag, queues)) in topics {
-            if lag > 0 && !is_retry_topic(&topic) && reads(node, group, &topic, &queues).await? {
+            if lag > 0
+                && !is_retry_topic(&topic)
+                && !node.is_abandoned(group, &topic, queues).await?
+            {
                 stopped.push(format!("{group} ({lag} unread in {topic})"));
             }
         }
     }
     Ok(stopped)
-}
-
-/// Returns whether a group with offsets in a topic is not abandoned there.
-async fn reads(
-    node: &Connection,
-    group: &str,
-    topic: &str,
-    queues: &[i32],
-) -> Result<bool, ClientError> {
-    let mut is_below_min = false;
-    for &queue in queues {
-        if let Some(offset) = node
-            .ask(&admin::committed_offset(group, topic, queue))
-            .await?
-        {
-            let min = node.ask(&admin::min_offset(topic, queue)).await?;
-            if offset > min {
-                return Ok(true);
-            }
-            is_below_min |= offset < min;
-        }
-    }
-    Ok(!is_below_min)
 }

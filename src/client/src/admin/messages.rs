@@ -74,10 +74,11 @@ pub fn resolve_transactions<T: DeserializeOwned>(
     Call::json(of_transactions(code::RESOLVE_TRANSACTIONS, group, ids).with("outcome", outcome))
 }
 
-/// Requests the record of the latest abandoned transaction whose message has `key`.
-pub fn abandoned_transaction(key: &str) -> Call<Option<Bytes>> {
+/// Requests the record of the latest abandoned transaction whose message has `key`. `topic` has such
+/// transactions, or their dead letters.
+pub fn abandoned_transaction(topic: &str, key: &str) -> Call<Option<Bytes>> {
     let request = RawRequest::new(code::QUERY_MESSAGE)
-        .with("topic", TRANSACTION_GIVEN_UP_TOPIC)
+        .with("topic", topic)
         .with("key", key)
         .with("maxNum", 1)
         .with("beginTimestamp", 0)

@@ -9,13 +9,17 @@ use super::read::{CONSUME_FROM, CONSUME_TYPES, MESSAGE_MODELS};
 use super::{ConsumerData, EXPRESSION_TAG, Subscription};
 use crate::message::tags_code;
 
-/// An addition to RocketMQ's `ConsumerConnection`: the topics for which the members have long had
-/// different filters. It is absent if there are none.
+/// An addition to RocketMQ's `ConsumerConnection`: the topics for which the members wait for each
+/// other, because they have different filters. It is absent if there are none.
 pub const CONFLICTING_TOPICS: &str = "conflictingTopics";
 
 /// An addition to `ConsumerConnection`, if the request names a `topic`: whether the members have
 /// different filters for that topic now.
 pub const IS_DISPUTED: &str = "filterDisputed";
+
+/// An addition to RocketMQ's `GroupList`, if the request has a field of this name: the groups that
+/// hold the unread messages of the topic.
+pub const READERS: &str = "readers";
 
 /// One connected client.
 #[derive(Clone, Debug, Serialize, Deserialize)]

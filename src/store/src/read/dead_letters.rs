@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorumlog_protocol::names::dlq_topic;
+use quorumlog_protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_GROUP, dlq_topic};
 use quorumlog_raft::Position;
+use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::trim::{OFFSETS_PER_STEP, segment_of};
 use super::unread::Floors;
@@ -40,6 +41,15 @@ impl State {
         letters.groups().map(count).collect()
     }
 
+    /// Returns the queue and the offset of the first abandoned transaction that has no letter yet.
+    fn first_unfiled_transaction(&self) -> Option<(QueueKey, i64)> {
+        let (key, queue) = self.keyed_queue(TRANSACTION_GIVEN_UP_TOPIC, 0)?;
+        let next = self.pop_offset(TRANSACTION_GROUP, TRANSACTION_GIVEN_UP_TOPIC, 0);
+        let first = queue.skip_gap(next.unwrap_or(queue.min));
+        let is_kept = !sabotage::on(Sabotage::AbandonedTransactionExpires);
+        (first < queue.next() && is_kept).then_some((key, first))
+    }
+
     fn kept_letters(&self, rule: &LetterRule) -> Vec<KeptLetters> {
         let metadata = &self.metadata;
         let of_group = |group: &str| {
@@ -70,6 +80,12 @@ impl Store {
     /// Returns each consumer group that has waiting dead letters with their number, by name.
     pub fn dead_letter_counts(&self) -> Vec<(String, u64)> {
         self.shared.read().dead_letter_counts()
+    }
+
+    /// Returns the offset in [`TRANSACTION_GIVEN_UP_TOPIC`] of the first message that has not been
+    /// copied to the dead letters of [`TRANSACTION_GROUP`].
+    pub fn first_unfiled_transaction(&self) -> Option<i64> {
+        Some(self.shared.read().first_unfiled_transaction()?.1)
     }
 
     /// Returns whether the message at `offset` in a group's dead-letter topic is waiting.
@@ -107,13 +123,18 @@ impl Store {
         Ok(kept)
     }
 
-    /// Returns the floors that spare the [kept letters](Store::kept_letters) up to position `end`.
+    /// Returns the floors that spare the [kept letters](Store::kept_letters) up to position `end`,
+    /// and the abandoned transactions that are about to become letters.
     ///
     /// # Errors
     ///
     /// Fails if an index can be neither read nor rebuilt.
     pub fn letter_floors(&self, rule: &LetterRule, end: Position) -> Result<Floors, StoreError> {
         let mut floors = Floors::default();
+        let unfiled = self.shared.read().first_unfiled_transaction();
+        if let Some((queue, offset)) = unfiled.filter(|_| rule.count_max > 0) {
+            floors.lower(queue, offset);
+        }
         for letters in self.kept_letters(rule, end)? {
             floors.lower(letters.queue, letters.offsets.start);
         }

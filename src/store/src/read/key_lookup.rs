@@ -46,6 +46,20 @@ pub struct KeyQuery {
 }
 
 impl KeyQuery {
+    /// Creates a query for the messages of `topic` that have the `UNIQ_KEY` `key`, up to 32 MiB.
+    pub fn unique(topic: &str, key: &str) -> KeyQuery {
+        KeyQuery {
+            topic: Some(topic.to_string()),
+            kind: KeyKind::UniqueKey,
+            key: key.to_string(),
+            stored_ms: i64::MIN..=i64::MAX,
+            limits: ReadLimits {
+                messages_max: usize::MAX,
+                bytes_max: 32 << 20,
+            },
+        }
+    }
+
     fn fits(&self, record: &Record<'_>) -> bool {
         let topic = record.real_topic();
         let hot = record.properties().hot();
@@ -116,16 +130,7 @@ impl KeySearch {
         selects: impl Fn(&Record<'_>) -> bool + Send + Sync + 'static,
         store_host: SocketAddrV4,
     ) -> KeySearch {
-        let query = KeyQuery {
-            topic: Some(topic.to_string()),
-            kind: KeyKind::UniqueKey,
-            key: key.to_string(),
-            stored_ms: i64::MIN..=i64::MAX,
-            limits: ReadLimits {
-                messages_max: usize::MAX,
-                bytes_max: 32 << 20,
-            },
-        };
+        let query = KeyQuery::unique(topic, key);
         KeySearch::selecting(query, store_host, move |record| {
             PendingMessage::of(record).is_some() && selects(record)
         })

@@ -28,9 +28,8 @@ use std::net::SocketAddrV4;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use quorumlog_protocol::filter::Filter;
+use quorumlog_protocol::filter::{Filter, Verdict};
 use quorumlog_protocol::message::{self, Record};
-use quorumlog_protocol::sql::Sql;
 use quorumlog_raft::Position;
 use quorumlog_runtime::crc::crc32c;
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -137,8 +136,8 @@ impl Shared {
                 max,
             }));
         }
-        if let Filter::Sql(sql) = request.filter {
-            return self.read_by_properties(request, sql, &bounds);
+        if request.filter.comparisons() > 0 {
+            return self.read_by_properties(request, &bounds);
         }
         let Some((picks, next)) = self.select(request, &bounds)? else {
             return Ok(Err(Need::Disk));
@@ -183,11 +182,11 @@ impl Shared {
     fn read_by_properties(
         &self,
         request: &Request<'_>,
-        sql: &Sql,
         bounds: &Bounds,
     ) -> Result<Attempt, StoreError> {
         let (min, max, limits) = (bounds.min, bounds.max, request.limits);
-        let mut budget = EXAMINED_BYTES_MAX / sql.comparisons().div_ceil(COMPARISONS_PER_READ);
+        let reads = request.filter.comparisons().div_ceil(COMPARISONS_PER_READ);
+        let mut budget = (EXAMINED_BYTES_MAX / reads).max(1);
         let (mut kept, mut count, mut next) = (BytesMut::new(), 0, request.from);
         'reading: while next < max && budget > 0 {
             let some = Request {
@@ -213,7 +212,11 @@ impl Shared {
             };
             budget = budget.saturating_sub(records.len());
             for record in message::records(&records).into_iter().flatten() {
-                if sql.matches(record.properties()) {
+                let verdict = request.filter.by_properties(record.properties());
+                if verdict == Verdict::Stop {
+                    break 'reading;
+                }
+                if verdict == Verdict::Take {
                     let bytes = kept.len() + record.len();
                     if count > 0 && bytes > limits.bytes_max {
                         break 'reading;
@@ -301,7 +304,11 @@ impl Shared {
             let segment = run.segment;
             next = next.max(run.first);
             for (_, item) in run.from(next) {
-                if request.filter.matches(item.tags_code()) {
+                let verdict = request.filter.by_tag(item.tags_code());
+                if verdict == Verdict::Stop {
+                    return Ok(Some((picks, next)));
+                }
+                if verdict == Verdict::Take {
                     let length = item.length as usize;
                     let full = picks.len() == messages_max
                         || (!picks.is_empty() && bytes + length > limits.bytes_max);

@@ -281,6 +281,15 @@ impl Store {
         self.shared.read().metadata.halves.groups().collect()
     }
 
+    /// Returns the number of open transactions with at least `checks` checks, up to `limit`.
+    pub fn transactions_checked(&self, checks: u32, limit: usize) -> usize {
+        self.shared
+            .read()
+            .metadata
+            .halves
+            .count_checked(checks, limit)
+    }
+
     /// Returns the number of open transactions in `scope`.
     pub fn open_transactions(&self, scope: TransactionScope<'_>) -> usize {
         self.shared.read().metadata.halves.count(scope)

@@ -139,17 +139,14 @@ fn passes(ends: &[(QueueKey, i64)], (queue, floor): (QueueKey, i64)) -> bool {
 }
 
 impl Store {
-    /// Returns the names of the protected groups that `selects` accepts, sorted.
-    pub fn protected_groups(
-        &self,
-        selects: impl Fn(&SubscriptionGroupConfig) -> bool,
-    ) -> Vec<String> {
+    /// Returns the names of the protected groups, sorted.
+    pub fn protected_groups(&self) -> Vec<String> {
         let (mut names, mut from) = (Vec::new(), Some(String::new()));
         while let Some(first) = from {
             let state = self.shared.read();
             let mut groups = state.metadata.groups.range(first..).map(|(_, group)| group);
             let step = groups.by_ref().take(GROUPS_PER_STEP);
-            let selected = step.filter(|group| group.is_protected() && selects(group));
+            let selected = step.filter(|group| group.is_protected());
             names.extend(selected.map(|group| group.name.clone()));
             from = groups.next().map(|group| group.name.clone());
         }

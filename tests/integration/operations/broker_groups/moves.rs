@@ -8,6 +8,7 @@ use quorumlog_protocol::codes::request;
 
 use self::fixture::{Client, NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;
+use crate::messaging::unread::{EXPIRED, turn_over, update_group};
 use crate::security::fixture::{add_user, connect, identity};
 
 const FIFO: &str = "+message.type=FIFO";
@@ -118,6 +119,45 @@ async fn a_priority_topic_keeps_its_type_and_its_factor_in_a_new_group() {
     )
     .await;
     assert_eq!(group["attributes"]["priority.factor"], "80");
+}
+
+#[apply(simulated)]
+async fn an_abandoned_group_becomes_no_reader_in_a_new_group() {
+    let site = Site::start_with(1, &EXPIRED).await;
+    site.create_topic("").await;
+    site.create_group("abandoned", json!({})).await;
+    // The offsets of a deleted group stay, and hold nothing.
+    let delete = Frame::request(request::DELETE_SUBSCRIPTIONGROUP);
+    call_ok(&site.old, delete.with("groupName", "abandoned")).await;
+    site.send(OLD).await;
+    turn_over(&site.old).await;
+    update_group(&site.old, "abandoned", json!({})).await;
+    site.create_group("stopped", json!({})).await;
+    site.add(&site.context()).await.unwrap();
+    let readers = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
+    assert_eq!(
+        json_of(&site.new, readers).await["groupList"],
+        json!(["stopped"])
+    );
+}
+
+#[apply(simulated)]
+async fn a_topic_that_mqadmin_adds_to_another_group_keeps_its_messages_for_a_stopped_reader() {
+    let site = Site::start_with(1, &EXPIRED).await;
+    site.create_topic("").await;
+    site.create_group("stopped", json!({})).await;
+    site.create_group("released", json!({"attributes": {"+release.unread": "*"}}))
+        .await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    site.send(NEW).await;
+    sleep(Duration::from_secs(2)).await;
+    turn_over(&site.new).await;
+    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(0));
+    let readers = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
+    assert_eq!(
+        json_of(&site.new, readers).await["groupList"],
+        json!(["stopped"])
+    );
 }
 
 #[apply(simulated)]

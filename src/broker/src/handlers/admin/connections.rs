@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorumlog_api::{ClientResponse, Failure};
+use quorumlog_limits::Pacer;
 use quorumlog_protocol::body::connections::{self, Connection};
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::Reply;
@@ -55,7 +56,7 @@ fn consumers(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let members = node.clients.registry().connected_consumers(group);
     let members: Vec<_> = members.iter().map(connection).collect();
     let mut body = connections::of_consumers(&data, &members);
-    let conflicts = node.clients.registry().conflicts(Some(group));
+    let conflicts = node.clients.filter_conflicts(Some(group));
     if !conflicts.is_empty() {
         let topics = conflicts.into_iter().map(|(_, topic)| topic);
         body[connections::CONFLICTING_TOPICS] = topics.collect();
@@ -100,7 +101,19 @@ fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let topic = request.frame().header.ext.required("topic")?;
     let mut groups = node.store.groups_in(topic);
     groups.extend(node.clients.registry().subscribers(topic));
-    Ok(reply(json!({"groupList": groups})))
+    let mut body = json!({"groupList": groups});
+    if request
+        .frame()
+        .header
+        .ext
+        .text(connections::READERS)
+        .is_some()
+    {
+        let disposable = &node.live().retention.disposable_groups;
+        let readers = Pacer::unblocking(|| node.store.readers_of(&[topic].into(), disposable));
+        body[connections::READERS] = readers.into_iter().map(|(group, _)| group).collect();
+    }
+    Ok(reply(body))
 }
 
 fn merge(responses: Vec<ClientResponse>) -> ClientResponse {

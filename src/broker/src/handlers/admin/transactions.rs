@@ -8,22 +8,23 @@ use quorumlog_api::{ClientResponse, Failure, Outcome, RequestKind};
 use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
-use quorumlog_protocol::message::{Record, parse_offset_message_id, property, push_property};
-use quorumlog_protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC};
+use quorumlog_protocol::message::{Record, parse_offset_message_id};
+use quorumlog_protocol::names::{
+    TRANSACTION_DLQ_TOPIC, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_GROUP, TRANSACTION_HALF_TOPIC,
+};
 use quorumlog_raft::WriteKind;
-use quorumlog_store::{Half, KeySearch, WriteOutcome};
+use quorumlog_store::{Half, KeyQuery, KeySearch, Store, WriteOutcome};
 use serde_json::{Value, json};
 
 use super::Admin;
 use super::query_message::message_at;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::truncate_for_remark;
-use crate::handlers::pending::capacity;
+use crate::handlers::pending::abandoned;
 use crate::handlers::pending::delivery::{self, PIPELINE};
 use crate::handlers::pending::transactions::{self, Resolution};
 use crate::routing::endpoint::{Audience, Endpoint, Prepared, admin, needs};
 use crate::routing::request::Request;
-use crate::routing::write::{Change, Messages, Write};
 
 /// Maximum number of producer groups in a listing.
 const GROUPS_MAX: usize = 1_000;
@@ -144,57 +145,67 @@ async fn resume(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let message = message_at(node, request, position as i64).await?;
     let record = Record::stored(&message);
     // A recovery reuses log positions, so an old id can denote any message.
-    let topic = record
-        .properties()
-        .value(property::REAL_TOPIC)
-        .unwrap_or_default();
-    let is_named = |named: &str| ["", topic, TRANSACTION_GIVEN_UP_TOPIC].contains(&named);
-    if record.topic() != TRANSACTION_GIVEN_UP_TOPIC || !ext.text("topic").is_none_or(is_named) {
+    let named = ext.text("topic").unwrap_or_default();
+    let is_named =
+        |topic: &&str| ["", topic, record.topic(), TRANSACTION_GIVEN_UP_TOPIC].contains(&named);
+    let Some(topic) = abandoned::destination(&record).filter(is_named) else {
         return Err(failed(&format!(
-            "msgId does not denote an abandoned transaction of this topic. Look up the message in \
-             {TRANSACTION_GIVEN_UP_TOPIC}"
+            "msgId does not denote an abandoned transaction of this topic. See `quorumlog \
+             dead-letter list {TRANSACTION_GROUP}`"
         )));
-    }
+    };
     node.check_message(&request.caller, topic, Actions::UPDATE)?;
-    if is_open(node, topic, &record).await? {
+    // Its letter would wait although the transaction is open.
+    let unfiled = node.store.first_unfiled_transaction();
+    if record.topic() == TRANSACTION_GIVEN_UP_TOPIC
+        && unfiled.is_some_and(|first| first <= record.queue_offset())
+    {
+        return Err(changed());
+    }
+    if !copies(node, topic, &record).await?.is_empty() {
         return Ok(ClientResponse::Done.into());
     }
-    let mut properties = Vec::new();
-    for (name, value) in record.properties().iter() {
-        if name != property::TRANSACTION_CHECK_TIMES {
-            push_property(&mut properties, name, value);
-        }
-    }
-    let half = Messages {
-        waits: true,
-        ..Messages::copy_of(
-            &message,
-            TRANSACTION_HALF_TOPIC,
-            0,
-            properties,
-            node.wall_time_ms(),
-        )
+    let letter = match is_waiting(&node.store, &record) {
+        true => Some(message.clone()),
+        false => copies(node, TRANSACTION_DLQ_TOPIC, &record).await?.pop(),
     };
-    Ok(Prepared::Write(Write {
-        guards: capacity::admit(&node.pending, request, &half)?,
-        ..Change::Messages(half).into()
-    }))
+    let source = letter.as_ref().unwrap_or(&message);
+    abandoned::reopen(&node.pending, request, source, letter.is_some()).map(Prepared::Write)
 }
 
-/// Returns whether an abandoned transaction has been resumed and is still open.
-async fn is_open(node: &Admin, topic: &str, abandoned: &Record<'_>) -> Result<bool, Failure> {
-    let key = abandoned.properties().hot().unique_key;
+fn is_waiting(store: &Store, record: &Record<'_>) -> bool {
+    record.topic() == TRANSACTION_DLQ_TOPIC
+        && store.is_dead_letter(TRANSACTION_GROUP, record.queue_offset())
+}
+
+/// Finds the open transactions for `topic`, or the waiting letters in it, that have the message of
+/// an abandoned transaction.
+async fn copies(node: &Admin, topic: &str, abandoned: &Record<'_>) -> Result<Vec<Bytes>, Failure> {
+    let key = abandoned.properties().hot().unique_key.unwrap_or_default();
     let sent = (abandoned.born_ms(), abandoned.body_crc());
-    let is_same = move |half: &Record<'_>| {
-        half.topic() == TRANSACTION_HALF_TOPIC && (half.born_ms(), half.body_crc()) == sent
+    let is_same = move |copy: &Record<'_>| (copy.born_ms(), copy.body_crc()) == sent;
+    let search = if topic == TRANSACTION_DLQ_TOPIC {
+        let store = node.store.clone();
+        let selects = move |copy: &Record<'_>| is_same(copy) && is_waiting(&store, copy);
+        KeySearch::selecting(KeyQuery::unique(topic, key), node.address(), selects)
+    } else {
+        let selects =
+            move |copy: &Record<'_>| is_same(copy) && copy.topic() == TRANSACTION_HALF_TOPIC;
+        KeySearch::pending(topic, key, selects, node.address())
     };
-    let search = KeySearch::pending(topic, key.unwrap_or_default(), is_same, node.address());
-    Ok(!delivery::find(node, search).await?.is_empty())
+    delivery::find(node, search).await
+}
+
+fn changed() -> Failure {
+    Failure::Busy("the transaction is being moved or resumed: retry".into())
 }
 
 fn resumed(_: &Admin, _: &Request, outcome: WriteOutcome) -> Outcome {
     if outcome.is_stored() {
         return Ok(ClientResponse::Done);
+    }
+    if outcome == WriteOutcome::NotNext {
+        return Err(changed());
     }
     let remark = format!("the half message was not stored: {outcome:?}");
     Err((response::SYSTEM_ERROR, remark).into())

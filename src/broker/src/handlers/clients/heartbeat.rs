@@ -1,7 +1,7 @@
 //! Client heartbeats and unregistration.
 //!
 //! Membership is local to each node. `consumer_list` merges the members of all nodes. With a group
-//! address, `membership` also copies the members to the other nodes.
+//! address, and for gRPC clients, `membership` also copies the members to the other nodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -58,8 +58,10 @@ async fn heartbeat(node: &Clients, request: &Request, heartbeat: &Heartbeat) -> 
         // RocketMQ also notifies the members before it responds to the heartbeat.
         notify_members_changed(node, &changed);
         notify_again(node, client, version, changed);
-        let records = membership::update(node, |shared| {
-            shared.heartbeat(client.id(), &request.caller, &heartbeat, node.log_time_ms())
+        let records = membership::is_shared(node, &request.caller).then(|| {
+            membership::update(node, |shared| {
+                shared.heartbeat(client.id(), &request.caller, &heartbeat, node.log_time_ms())
+            })
         });
         // `remove_revoked_clients` can run between the admission and the registration. The revoked
         // client would then keep its queues until the registration expires.
@@ -133,7 +135,7 @@ async fn unregister(node: &Clients, request: &Request, leaving: &UnregisterReque
             notify_members_changed(node, std::slice::from_ref(group));
         }
         let record = membership::update(node, |shared| shared.leave(group, &leaving.client_id));
-        let pushed = membership::push(node, Vec::from_iter(record.flatten()));
+        let pushed = membership::push(node, Vec::from_iter(record));
         // After the response, the client may lock again at another node.
         tokio::join!(unlocked, pushed).0?;
     }

@@ -1,4 +1,4 @@
-//! Shares consumers between the nodes behind a group address, and identifies clients that have
+//! Shares the consumers that are connected to only one node, and identifies clients that have
 //! reconnected without a heartbeat. `registry::shared` describes the protocol.
 
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog_api::{
-    Cause, ClientChannel, ClientRequest, ClientResponse, Listener, MemberRecord, MembersRequest,
+    Caller, ClientChannel, ClientRequest, ClientResponse, Listener, MemberRecord, MembersRequest,
     Outcome, RequestKind, SendRequest,
 };
 use quorumlog_protocol::body::Heartbeat;
@@ -14,6 +14,7 @@ use quorumlog_protocol::message::{Properties, property};
 use quorumlog_protocol::names;
 use quorumlog_raft::{NodeId, is_remote};
 use quorumlog_runtime::sabotage::{self, Sabotage};
+use quorumlog_runtime::tasks::detach;
 use tokio::time::{Instant, sleep};
 
 use super::Clients;
@@ -33,44 +34,57 @@ pub(super) const ENDPOINTS: &[Endpoint<Clients>] = &[Endpoint::read(
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Changes the shared records, and notifies the groups that this affects. Returns `None` without a
-/// group address.
-pub(super) fn update<T>(node: &Clients, change: impl FnOnce(&mut SharedMembers) -> T) -> Option<T> {
-    node.config.group_address.as_ref()?;
+/// Returns whether a client sends its heartbeats to only one node. The leader would otherwise not
+/// know its filter, and let the other members skip its messages.
+pub(super) fn is_shared(node: &Clients, caller: &Caller) -> bool {
+    node.config.group_address.is_some() || caller.listener == Listener::Grpc
+}
+
+/// Changes the shared records, and notifies the groups that this affects.
+pub(super) fn update<T>(node: &Clients, change: impl FnOnce(&mut SharedMembers) -> T) -> T {
     let mut shared = node.shared_members.lock();
     let (result, groups) = (change(&mut shared), shared.take_changed());
     drop(shared);
     notify_members_changed(node, &groups);
-    Some(result)
+    result
 }
 
 /// Sends changed records to the peers, so that they know them before the client's next request.
+#[expect(clippy::disallowed_methods, reason = "ends with one request")]
 pub(super) async fn push(node: &Clients, records: Vec<MemberRecord>) {
-    if !records.is_empty() {
-        node.routing
-            .ask_peers(ClientRequest::Members(MembersRequest::Push(records)))
-            .await;
+    if records.is_empty() {
+        return;
+    }
+    let routing = node.routing.clone();
+    let request = ClientRequest::Members(MembersRequest::Push(records));
+    let pushed = async move { drop(routing.ask_peers(request).await) };
+    // Without a group address the client stays at this node, and a slow peer must not delay it.
+    match node.config.group_address {
+        Some(_) => pushed.await,
+        None => drop(detach(pushed)),
     }
 }
 
 fn exchange(node: &Clients, request: &MembersRequest) -> Outcome {
-    let response = update(node, |shared| match request {
+    Ok(update(node, |shared| match request {
         _ if sabotage::on(Sabotage::MembersNotShared) => ClientResponse::Done,
         MembersRequest::Push(records) => {
             shared.merge(records.iter().cloned());
             ClientResponse::Done
         }
         MembersRequest::Poll(cursor) => ClientResponse::Members(shared.changes_after(*cursor)),
-    });
-    response.ok_or_else(|| Cause::Disabled.refusal("this node has no brokerGroupAddress"))
+    }))
 }
 
 /// Fetches the changes of the peers, and expires records. Never returns.
 pub(crate) async fn run(node: Arc<Clients>) {
     let mut next_expiry = Instant::now();
     loop {
+        // Without a group address, the first record arrives with a push.
+        let is_needed =
+            node.config.group_address.is_some() || !node.shared_members.lock().is_empty();
         let peers = node.routing.group.others().into_iter();
-        let peers = peers.filter(|peer| !is_remote(*peer));
+        let peers = peers.filter(|peer| is_needed && !is_remote(*peer));
         join_all(peers.map(|peer| poll(&node, peer))).await;
         if Instant::now() >= next_expiry {
             next_expiry = Instant::now() + EXPIRY_INTERVAL;

@@ -1,5 +1,6 @@
 //! Connected producers and consumers: heartbeats, group membership and subscriptions.
 
+mod conflicts;
 pub(super) mod consumer_list;
 pub(super) mod heartbeat;
 mod lag;
@@ -23,9 +24,7 @@ pub(super) const ENDPOINTS: &[&[Endpoint<Clients>]] = &[
 ];
 
 pub(super) fn start_tasks(node: Arc<Clients>, tasks: &Tasks) {
-    if node.config.group_address.is_some() {
-        tasks.spawn("share members", membership::run(node.clone()));
-    }
+    tasks.spawn("share members", membership::run(node.clone()));
     tasks.spawn("expire clients", heartbeat::expire_clients(node.clone()));
     tasks.spawn("revoke clients", heartbeat::remove_revoked_clients(node));
 }

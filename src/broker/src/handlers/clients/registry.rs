@@ -6,6 +6,7 @@
 //! `bounds` limits the memory that clients can occupy.
 
 mod bounds;
+mod conflicts;
 mod filter_changes;
 mod group;
 pub(crate) mod shared;
@@ -30,14 +31,11 @@ use self::group::Consumers;
 use self::group::{Channel, Member, MemberConnection};
 pub(crate) use self::group::{Connected, Filters, Location};
 use self::state::{Kind, Registration, State, registrations_of};
-use super::subscription::{Registered, SubscriptionData, is_by_tag};
+use super::subscription::{Registered, SubscriptionData, is_by_tag, selects_all};
 
 /// The time without a heartbeat after which a registration is removed (RocketMQ's
 /// `CHANNEL_EXPIRED_TIMEOUT`).
 pub(crate) const EXPIRE_AFTER: Duration = Duration::from_secs(120);
-/// The time after which different filters in one group are reported. A rolling deployment causes
-/// them on purpose, and a dead member stays for [`EXPIRE_AFTER`].
-const CONFLICT_REPORTED_AFTER: Duration = Duration::from_secs(180);
 
 fn connected(members: Option<&BTreeMap<String, Member>>) -> Vec<Connected> {
     let all = members.into_iter().flatten();
@@ -144,7 +142,7 @@ impl Registry {
             let mut topics = group.topics.values();
             Some(
                 known != heartbeat.fingerprint
-                    || topics.any(|topic| topic.subscription.is_outdated()),
+                    || topics.any(|topic| topic.newest.subscription.is_outdated()),
             )
         };
         let mut groups = heartbeat.consumers.iter().take(GROUPS_PER_CLIENT_MAX);
@@ -249,11 +247,13 @@ impl Registry {
         let Some(group) = state.consumers.get(group) else {
             return Registered::default();
         };
+        let topic = group.topics.get(topic);
         Registered {
             group: true,
             broadcasting: group.message_model == MessageModel::Broadcasting,
             is_push: group.consume_type == ConsumeType::Passively,
-            subscription: group.topics.get(topic).map(|t| t.subscription.clone()),
+            subscription: topic.map(|topic| topic.newest.subscription.clone()),
+            has_conflict: topic.is_some_and(|topic| topic.filters.len() > 1),
         }
     }
 
@@ -278,7 +278,7 @@ impl Registry {
             .members
             .values()
             .all(is_known)
-            .then(|| (topic.subscription.clone(), topic.changed))
+            .then(|| (topic.newest.subscription.clone(), topic.changed))
     }
 
     /// Returns each clustering group with each topic of which it does not want every message.
@@ -287,7 +287,7 @@ impl Registry {
         let mut all = Vec::new();
         for (name, group) in &state.consumers {
             for (topic, known) in &group.topics {
-                let wants_all = matches!(known.subscription.data.expression.trim(), "" | "*");
+                let wants_all = selects_all(&known.newest.subscription.data.expression);
                 if !wants_all && group.message_model == MessageModel::Clustering {
                     all.push((name.clone(), topic.clone()));
                 }
@@ -327,28 +327,6 @@ impl Registry {
             .consumers
             .get(group)
             .is_some_and(Consumers::only_broadcasts)
-    }
-
-    /// Returns each group and topic for which the members have long had different filters, sorted.
-    /// With `only`, the other groups are omitted.
-    pub fn conflicts(&self, only: Option<&str>) -> Vec<(String, String)> {
-        let state = self.state.read();
-        let groups: Vec<_> = match only {
-            Some(group) => Vec::from_iter(state.consumers.get_key_value(group)),
-            None => state.consumers.iter().collect(),
-        };
-        let lasts = |since: Instant| since.elapsed() >= CONFLICT_REPORTED_AFTER;
-        let mut conflicts = Vec::new();
-        for (name, group) in groups {
-            // These members share no offset, and each of their pulls has its own filter.
-            if group.consume_type == ConsumeType::Actively && group.only_broadcasts() {
-                continue;
-            }
-            let topics = group.topics.iter();
-            let topics = topics.filter(|(_, topic)| topic.conflict_since.is_some_and(lasts));
-            conflicts.extend(topics.map(|(topic, _)| (name.clone(), topic.clone())));
-        }
-        conflicts
     }
 
     /// Returns the client ids of a consumer group. Those with a registration from `ip` come first.
@@ -396,7 +374,7 @@ impl Registry {
             subscriptions: known
                 .topics
                 .values()
-                .map(|topic| topic.subscription.data.clone())
+                .map(|topic| topic.newest.subscription.data.clone())
                 .collect(),
         })
     }

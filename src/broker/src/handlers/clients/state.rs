@@ -12,7 +12,7 @@ use crate::handlers::context::{Context, impl_feature};
 
 pub(crate) struct Clients {
     context: Arc<Context>,
-    /// The consumers of all nodes. It is used only with a group address.
+    /// The consumers of all nodes that are connected to only one of them.
     pub(super) shared_members: Mutex<SharedMembers>,
     pub(super) registry: Arc<Registry>,
     /// The connections that must not see the members of a group, each with that group.

@@ -23,7 +23,10 @@ pub(crate) struct Registered {
     pub broadcasting: bool,
     /// Whether the members are push consumers, which commit their offsets automatically.
     pub is_push: bool,
+    /// The subscription with the newest version.
     pub subscription: Option<Arc<SubscriptionData>>,
+    /// Whether the members have different filters.
+    pub has_conflict: bool,
 }
 
 /// A subscription from a heartbeat, with its cached filter.
@@ -65,10 +68,20 @@ pub(crate) fn is_by_tag(expression_type: &str) -> bool {
     matches!(expression_type, "" | "TAG")
 }
 
-/// Identifies the filter of a subscription. The order and the spacing of tags have no effect.
+/// Returns whether an expression selects every message.
+pub(crate) fn selects_all(expression: &str) -> bool {
+    matches!(expression.trim(), "" | "*")
+}
+
+/// Identifies the filter of a subscription.
 pub(crate) fn filter_hash(data: &Subscription) -> u64 {
-    let text = data.expression.trim();
-    if !is_by_tag(&data.expression_type) {
+    expression_hash(&data.expression_type, &data.expression)
+}
+
+/// Identifies a filter. The order and the spacing of tags have no effect.
+pub(crate) fn expression_hash(expression_type: &str, text: &str) -> u64 {
+    let text = text.trim();
+    if !is_by_tag(expression_type) {
         return xxh3_64(text.as_bytes());
     }
     let tags = text.split("||").map(str::trim);
@@ -111,14 +124,20 @@ pub(crate) fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Fi
     })
 }
 
+/// Returns the expression that a pull carries. The Go client sends an empty one with every pull.
+pub(crate) fn own_expression(pull: &PullRequest) -> Option<&str> {
+    pull.expression
+        .as_deref()
+        .filter(|text| !text.trim().is_empty())
+}
+
 /// Returns the filter of a pull. `broadcast_enable` is the group's setting, and `sql` is
 /// `enablePropertyFilter`.
 ///
 /// If the pull has the subscription flag, its own expression applies. Otherwise the registered
 /// subscription applies, provided that it is not older than the pull's version. A newer pull is
 /// served with its own expression if it has one, because a Java client raises the version at a
-/// rebalance and may skip the heartbeat. An empty expression counts as absent, because the Go
-/// client sends one with every pull.
+/// rebalance and may skip the heartbeat.
 pub(crate) fn filter_of(
     pull: &PullRequest,
     registered: &Registered,
@@ -126,10 +145,7 @@ pub(crate) fn filter_of(
     sql: bool,
 ) -> Result<Filter, Failure> {
     let own_filter = |text| compile(&pull.expression_type, text, sql);
-    let text = pull
-        .expression
-        .as_deref()
-        .filter(|text| !text.trim().is_empty());
+    let text = own_expression(pull);
     if pull.overrides_subscription {
         return match (text, &registered.subscription) {
             (Some(text), _) => own_filter(text),

@@ -1,15 +1,17 @@
-//! Looks up the queues of a topic in the whole cluster, for server-side queue assignment and for
-//! gRPC routes.
+//! Looks up the queues of a topic in the whole cluster, for server-side queue assignment, for gRPC
+//! routes and for retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use quorumlog_client::{ClientError, Connector, TopicRoute};
+use quorumlog_client::{ClientError, Connector, RawRequest, TopicRoute};
+use quorumlog_protocol::body::connections::READERS;
 use quorumlog_protocol::body::{MessageQueue, RouteBroker};
-use quorumlog_protocol::codes::response;
+use quorumlog_protocol::codes::{request, response};
 use quorumlog_protocol::names::QUEUES_MAX;
 use quorumlog_protocol::permission::PERM_READ;
+use serde_json::Value;
 use tokio::time::timeout;
 
 use super::Naming;
@@ -46,6 +48,40 @@ pub(crate) async fn read_queues(node: &Naming, topic: &str) -> Option<BTreeSet<M
 /// Returns whether [`other_groups`] finds any group.
 pub(crate) async fn has_other_groups(node: &Naming, topic: &str) -> Option<bool> {
     Some(!other_groups(node, topic).await?.is_empty())
+}
+
+/// Returns the consumer groups that hold the messages of a topic in the other broker groups, and
+/// whether all of those groups have responded. RocketMQ and 1.3.0 name no reader.
+pub(crate) async fn readers_elsewhere(node: &Naming, topic: &str) -> (BTreeSet<String>, bool) {
+    let Some(groups) = other_groups(node, topic).await else {
+        return (BTreeSet::new(), false);
+    };
+    let query = RawRequest::new(request::QUERY_TOPIC_CONSUME_BY_WHO)
+        .with("topic", topic)
+        .with(READERS, true);
+    let ask = async |address: &String| -> Result<Vec<String>, ClientError> {
+        let mut body: Value = connector(node)
+            .connect(address)
+            .await?
+            .call(&query)
+            .await?
+            .json()?;
+        Ok(serde_json::from_value(body[READERS].take()).unwrap_or_default())
+    };
+    let (mut readers, mut is_complete) = (BTreeSet::new(), true);
+    for group in groups.iter().filter(|group| !group.addresses.is_empty()) {
+        let first = select_ok(
+            group
+                .addresses
+                .values()
+                .map(|address| Box::pin(ask(address))),
+        );
+        match first.await {
+            Ok((found, _)) => readers.extend(found),
+            Err(_) => is_complete = false,
+        }
+    }
+    (readers, is_complete)
 }
 
 /// Returns the other broker groups that serve a topic, or `None` if no external name server

@@ -1,5 +1,6 @@
 //! Pending messages, which consumers see only later: delayed, timer and transactional messages.
 
+pub(super) mod abandoned;
 mod cancellation;
 pub(super) mod capacity;
 pub(super) mod copy_forward;
@@ -20,6 +21,7 @@ use crate::routing::endpoint::Endpoint;
 pub(super) const ENDPOINTS: &[&[Endpoint<Pending>]] = &[timers::ENDPOINTS, transactions::ENDPOINTS];
 
 pub(super) fn start_tasks(node: Proposing<Pending>, tasks: &Tasks) {
+    abandoned::SCHEDULE.start(node.clone(), tasks);
     cancellation::SCHEDULE.start(node.clone(), tasks);
     delay::SCHEDULE.start(node.clone(), tasks);
     timers::SCHEDULE.start(node.clone(), tasks);

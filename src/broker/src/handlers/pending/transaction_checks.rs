@@ -17,7 +17,7 @@ use quorumlog_config::TransactionConfig;
 use quorumlog_limits::Pacer;
 use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::message::{Record, fill_in, property, push_property};
-use quorumlog_protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
+use quorumlog_protocol::names::TRANSACTION_GROUP;
 use quorumlog_raft::WriteKind;
 use quorumlog_store::{CheckQueue, Command, Half, Producers, Stage, Store, TransactionScope};
 use tokio::time::Instant;
@@ -77,15 +77,7 @@ fn checks_max(keys: &TransactionConfig) -> u32 {
 /// Returns the number of open transactions whose first [`PROMPT_CHECKS`] checks have brought no
 /// outcome, up to [`COUNTED_MAX`].
 pub(crate) fn unanswered(store: &Store) -> usize {
-    let counted = std::cell::Cell::new(0);
-    let is_open = |stage: Stage| stage.checks >= PROMPT_CHECKS && counted.get() < COUNTED_MAX;
-    let cutoff_ms = |stage| is_open(stage).then_some(i64::MAX);
-    let count = |_: &Half, _: &CheckQueue| {
-        counted.update(|counted| counted + 1);
-        true
-    };
-    let found = store.due_transactions(TransactionScope::All, COUNTED_MAX, cutoff_ms, count);
-    found.len()
+    store.transactions_checked(PROMPT_CHECKS, COUNTED_MAX)
 }
 
 /// Returns the [`Half::since_ms`] below which a transaction in `stage` is to be checked. Only
@@ -192,7 +184,8 @@ async fn abandon_due(
         has_abandoned |= abandon(node, due).await?;
     }
     // Some checkers rely on the broker to give up, and must not block their producers.
-    let may_give_up = keys.checks_max.is_none() && unanswered(&node.store) > 0;
+    let may_give_up =
+        keys.checks_max.is_none() && node.store.transactions_checked(PROMPT_CHECKS, 1) > 0;
     let crowding = may_give_up.then(|| capacity::crowding_groups(node));
     for group in crowding.unwrap_or_default() {
         let oldest = node.blocking(move |store| {
@@ -223,8 +216,8 @@ async fn abandon(node: &Proposing<Pending>, halves: Vec<Half>) -> Result<bool, F
             count,
             first_group = &*first.group,
             first_topic = &*first.topic,
-            "giving up on transactions that were neither committed nor rolled back: moved their \
-             messages to {TRANSACTION_GIVEN_UP_TOPIC}"
+            "giving up on transactions that were neither committed nor rolled back: see `quorumlog \
+             dead-letter list {TRANSACTION_GROUP}`"
         );
     }
     Ok(count > 0)

@@ -18,8 +18,8 @@ use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{Command, CommandOutcome, Ending, Half, PendingMessage, WriteOutcome};
 use tokio::time::Instant;
 
-use super::Pending;
 use super::delivery::{self, Delivery};
+use super::{Pending, abandoned};
 use crate::handlers::context::{Context, Feature, Proposing};
 use crate::routing::endpoint::{Endpoint, Prepared, client};
 use crate::routing::request::Request;
@@ -35,7 +35,7 @@ pub(crate) enum Resolution {
     Commit,
     /// Discards the message.
     Rollback,
-    /// Moves the message to [`TRANSACTION_GIVEN_UP_TOPIC`], from where it can be resumed.
+    /// Makes the message a dead letter, from which the transaction can be resumed.
     Abandon,
 }
 
@@ -190,7 +190,14 @@ pub(crate) async fn resolve(
     let writes = found
         .iter()
         .map(|(half, message)| ending(node, half, message, resolution));
-    delivery::deliver_by(node, writes.collect(), deadline).await
+    let count = delivery::deliver_by(node, writes.collect(), deadline).await?;
+    // The background task repeats a failed attempt.
+    if resolution == Resolution::Abandon
+        && let Err(error) = abandoned::file(node).await
+    {
+        tracing::debug!(%error, "cannot keep the abandoned transactions as dead letters yet");
+    }
+    Ok(count)
 }
 
 /// Builds the log write that ends a transaction. `message` is its half message.

@@ -32,8 +32,8 @@ struct Pops {
     count: usize,
     /// The claimed queues. A queue is claimed while a pop reads it or waits for its `Pop` command.
     busy: BTreeSet<PopQueue>,
-    /// The wait queues by queue id and by whether the pop is orderly.
-    wait_queues: BTreeMap<(i32, bool), WaitQueue>,
+    /// The wait queues by queue id, by whether the pop is orderly, and by the hash of its filter.
+    wait_queues: BTreeMap<(i32, bool, u64), WaitQueue>,
 }
 
 /// The queues that one pop has claimed. Dropping the value releases them.
@@ -50,16 +50,23 @@ impl PopClaims {
         self.0.lock()
     }
 
-    pub fn enter<'a>(&'a self, long_polls: &'a LongPolls, source: &PopSource) -> QueueClaim<'a> {
+    pub fn enter<'a>(
+        &'a self,
+        long_polls: &'a LongPolls,
+        source: &PopSource,
+        filter: u64,
+    ) -> QueueClaim<'a> {
         let key = (source.group.to_string(), source.topic.to_string());
         let mut all = self.lock();
         let pops = all.entry(key.clone()).or_default();
         pops.count += 1;
-        let wait_queue = pops
-            .wait_queues
-            .entry((source.queue.max(ANY_QUEUE), source.orderly))
-            .or_default()
-            .clone();
+        let kind = (source.queue.max(ANY_QUEUE), source.orderly, filter);
+        if !pops.wait_queues.contains_key(&kind) {
+            // A client that keeps changing its filter must not grow the table.
+            pops.wait_queues
+                .retain(|_, queue| Arc::strong_count(queue) > 1);
+        }
+        let wait_queue = pops.wait_queues.entry(kind).or_default().clone();
         QueueClaim {
             registry: self,
             long_polls,
@@ -175,7 +182,7 @@ mod tests {
         let waiting = (PopQueue::Topic(1), Available::NotBefore(7));
         let available = || vec![new(of_topic), waiting.clone(), new(retry)];
         let [mut first, mut second, mut third] =
-            [0; 3].map(|_| registry.enter(&long_polls, &source));
+            [0; 3].map(|_| registry.enter(&long_polls, &source, 0));
         assert_eq!(first.claim(5, false, available), Ok(vec![new(of_topic)]));
         assert_eq!(second.claim(32, true, available), Err(NotBefore(i64::MAX)));
         assert_eq!(second.claim(32, false, available), Ok(vec![new(retry)]));

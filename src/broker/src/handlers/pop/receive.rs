@@ -9,6 +9,7 @@
 
 pub(super) mod size;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::pin;
 use std::task::Poll;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::poll;
+use parking_lot::Mutex;
 use quorumlog_api::{
     ClientRequest, ClientResponse, Failure, NotificationRequest, NotificationResponse, Outcome,
     PeekRequest, PeekResponse, PopRequest, PopSource, REPLY_WITHIN,
@@ -28,7 +30,8 @@ use quorumlog_raft::WriteKind;
 use quorumlog_store::format::pop::{Pop, PopQueue, PopSelection};
 use quorumlog_store::state::popped::Available;
 use quorumlog_store::{
-    Command, CommandOutcome, ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig,
+    Command, CommandOutcome, Overtaken, ReadLimits, ReadOutcome, SubscriptionGroupConfig,
+    TopicConfig,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64;
@@ -38,7 +41,7 @@ use super::claims::{NotBefore, QueueClaim, WaitQueue};
 use super::priority::Ranking;
 use super::renewal::holder_of;
 use super::rules::{self, PoppedMessage};
-use crate::handlers::clients::subscription::compile;
+use crate::handlers::clients::subscription::{compile, expression_hash};
 use crate::handlers::context::errors::{no_room_for_offset, unreadable};
 use crate::handlers::context::long_poll::{ANY_QUEUE, LongPoll};
 use crate::handlers::context::{Proposing, QueueRead, Unserved};
@@ -77,6 +80,8 @@ struct Plan<'a> {
     ranking: Option<Ranking>,
     /// The time at which the long poll ends.
     until: Instant,
+    /// The queues whose next message only another member matches, with the offset of that message.
+    paused: Mutex<BTreeMap<PopQueue, i64>>,
 }
 
 /// The long polls of a request: one on its topic, and one on its retry queue.
@@ -102,7 +107,7 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
         return Ok(response);
     }
     let poll = plan.register_long_poll();
-    let mut claim = node.claims.enter(&node.long_polls, plan.source);
+    let mut claim = enter(node, request, plan.source);
     // Urgent messages that the filter excludes must not keep the pop from the lower levels.
     let wanted = match plan.ranking.is_some() && filter != Filter::All {
         true => usize::MAX,
@@ -153,6 +158,10 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
                 continue;
             }
         };
+        if selections.is_empty() && matches!(filter, Filter::Disputed(_)) {
+            claim.release();
+            continue;
+        }
         let pop = Pop {
             holder: args.holder.as_deref().map(holder_of),
             ..plan.pop_now(invisible_ms)
@@ -227,7 +236,17 @@ fn filter_of(node: &Pops, args: &PopRequest) -> Result<Filter, Failure> {
         return Ok(Filter::All);
     }
     let sql = node.live().property_filter;
-    compile(&args.expression_type, &args.expression, sql)
+    let own = compile(&args.expression_type, &args.expression, sql)?;
+    Ok(node.clients.filter_of_pop(args, own))
+}
+
+/// Adds a request to the line of those that can take the same messages.
+fn enter<'a>(node: &'a Pops, request: &Request, source: &PopSource) -> QueueClaim<'a> {
+    let filter = match &request.body {
+        ClientRequest::Pop(pop) => expression_hash(&pop.expression_type, &pop.expression),
+        _ => 0,
+    };
+    node.claims.enter(&node.long_polls, source, filter)
 }
 
 /// Proposes the `Pop` command and returns the messages that it granted.
@@ -290,7 +309,7 @@ async fn peek(node: &Pops, request: &Request, args: &PeekRequest) -> Outcome {
 /// Waits until a pop would return a message, or until the long poll ends.
 async fn notification(node: &Pops, request: &Request, args: &NotificationRequest) -> Outcome {
     let plan = Plan::check(node, request, &args.0).await?;
-    let claim = node.claims.enter(&node.long_polls, plan.source);
+    let claim = enter(node, request, plan.source);
     let poll = plan.register_long_poll();
     let found = plan.wait_for(&claim.wait_queue, &poll, || plan.check_available());
     Ok(ClientResponse::Notification(NotificationResponse {
@@ -313,7 +332,7 @@ pub(crate) async fn watch_parked(node: &Pops, request: Request) -> PollClaim<'_>
     };
     let plan = Plan::new(node, &request, &source).ok()?;
     let poll = plan.register_long_poll();
-    let mut claim = node.claims.enter(&node.long_polls, &source);
+    let mut claim = enter(node, &request, &source);
     if let Some(wanted) = wanted {
         plan.claim(&mut claim, &poll, wanted).await?;
     } else {
@@ -371,6 +390,7 @@ impl<'a> Plan<'a> {
             is_orderly_group: group.orderly,
             ranking: Ranking::choose(&group, &topic),
             until: request.arrived + request.long_poll(),
+            paused: Mutex::default(),
         })
     }
 
@@ -440,6 +460,10 @@ impl<'a> Plan<'a> {
     fn available(&self) -> Vec<(PopQueue, Available)> {
         let pop = self.pop_now(0);
         let mut available = self.node.store.available(&pop);
+        let paused = self.paused.lock();
+        available.retain(|(queue, found)| {
+            !matches!(found, Available::From { offset, .. } if paused.get(queue) == Some(offset))
+        });
         let first = pop.now_ms as usize % available.len().max(1);
         match self.ranking {
             Some(ranking) => ranking.sort(&mut available),
@@ -498,6 +522,26 @@ impl<'a> Plan<'a> {
         // `EnsureOffsets` would move these offsets to the end of their queues.
         for repair in offsets::repairs(store, group, topic) {
             proposer.command(self.request.deadline, &repair).await?;
+        }
+        // An abandoned group becomes a reader again.
+        let is_passed = |queue: &i32| {
+            let min = || store.queue_bounds(topic, *queue).map_or(0, |(min, _)| min);
+            store
+                .consumer_offset(group, topic, *queue)
+                .is_some_and(|offset| offset < min())
+        };
+        let queues: Vec<_> = self.queues.clone().filter(is_passed).collect();
+        if !queues.is_empty() {
+            let (group, topic) = (group.clone(), topic.clone());
+            let raise = Overtaken {
+                group,
+                topic,
+                queues,
+            }
+            .raise();
+            let raised = proposer.command(self.request.deadline, &raise).await;
+            // A full disk must not stop the pop, and the next pop tries again.
+            _ = raised.inspect_err(|error| tracing::debug!(%error, "cannot raise an offset"));
         }
         let new = self.queues.clone().filter(|&queue| {
             let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
@@ -730,6 +774,10 @@ impl<'a> Plan<'a> {
                         }
                         outcome => messages_of(outcome?, offset),
                     };
+                    if next == offset && matches!(filter, Filter::Disputed(_)) {
+                        self.paused.lock().insert(queue, offset);
+                        continue;
+                    }
                     unread = next..offset.saturating_add(count as i64);
                     (messages, Some(offset..next))
                 }

@@ -3,8 +3,9 @@
 //! Retention holds a queue from the group's offset on, but a client commits only after it has
 //! consumed something, or after many seconds. Until then, the broker stores the start for it.
 
-use quorumlog_api::{CommitOffsetRequest, PullRequest};
+use quorumlog_api::{ClientRequest, CommitOffsetRequest, PullRequest};
 use quorumlog_protocol::names::{is_retry_topic, is_system_group};
+use quorumlog_store::Command;
 
 use super::{Pulls, offsets};
 use crate::handlers::clients::registry::Clustering;
@@ -31,16 +32,18 @@ fn start(members: Clustering, queried: Option<i64>, pulled: i64, min: i64) -> Op
     }
 }
 
-/// Stores an offset for a valid pull without a commit, if its group has none in the queue, or one
-/// below the minimum. The pull does not wait for the write, and the next pull repeats a failed one.
+/// Stores an offset for a valid pull without a new commit, if its group has none in the queue, or
+/// one below the minimum. The pull does not wait for the write, and the next pull repeats a failed one.
 pub(super) fn store(node: &Pulls, request: &Request, pull: &PullRequest) {
-    if pull.commit_offset.is_some_and(|offset| offset >= 0) || is_system_group(&pull.group) {
-        return;
-    }
     let (store, group, topic, queue) = (&node.store, &pull.group, &pull.topic, pull.queue);
+    let commit = pull.commit_offset.filter(|offset| *offset >= 0);
     // The point is read first, so that apply drops the write after a later reset.
     let pulled_after = node.routing.applied_point();
     let stored = store.consumer_offset(group, topic, queue);
+    // A commit is raised to the minimum, unless it repeats the stored offset and is thus dropped.
+    if (commit.is_some() && commit != stored) || is_system_group(group) {
+        return;
+    }
     let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
     // Retries are held without an offset.
     if stored >= Some(min) || is_retry_topic(topic) {
@@ -71,6 +74,65 @@ pub(super) fn store(node: &Pulls, request: &Request, pull: &PullRequest) {
         };
         node.offsets.commit_first(commit, request.caller);
     }
+}
+
+/// Empties a one-way commit that shows no progress, if it would make its group a reader.
+///
+/// A Java pull consumer sends the response to its offset query back every 5 s, even if the
+/// application never commits. Such a group would hold the log for ever.
+pub(crate) fn drop_echo(node: &Pulls, request: &mut Request) {
+    if let (ClientRequest::CommitOffset(commit), true) = (&mut request.body, request.is_one_way)
+        && !node.store.has_offsets(&commit.group, &commit.topic)
+        && !is_retry_topic(&commit.topic)
+    {
+        let bounds = node.store.queue_bounds(&commit.topic, commit.queue);
+        let (min, _) = bounds.unwrap_or((0, 0));
+        if let Some(offset) = commit.offset.as_mut().filter(|offset| **offset <= min) {
+            *offset = -1;
+        }
+    }
+}
+
+/// Returns the starts of the other queues, if `commit` is the first one of pull consumers that
+/// subscribe to its topic. They may stop before they pull those queues again.
+pub(super) fn other_starts(node: &Pulls, commit: &CommitOffsetRequest) -> Vec<(i32, i64)> {
+    let (store, group, topic) = (&node.store, &commit.group, &commit.topic);
+    if store.has_offsets(group, topic) || store.consumption(group, topic).is_some() {
+        return Vec::new();
+    }
+    let registry = node.clients.registry();
+    // A consumer with assigned queues announces no subscription, and may never read the others.
+    let subscribes = registry.registered(group, topic).subscription.is_some();
+    let members = registry.clustering_members(group);
+    let Some(members) = members.filter(|members| subscribes && !members.is_push) else {
+        return Vec::new();
+    };
+    let count = store
+        .topic(topic)
+        .map_or(0, |topic| topic.read_queues as i32);
+    let of_queue = |queue| {
+        let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
+        let queried = offsets::queried(node, group, topic, queue);
+        Some((queue, start(members, queried, end, min)?))
+    };
+    let others = (0..count).filter(|queue| *queue != commit.queue);
+    others.filter_map(of_queue).collect()
+}
+
+/// Returns the commands that store `starts` in the queues without an offset. A commit would replace
+/// the offset of a concurrent request.
+pub(super) fn ensure(commit: &CommitOffsetRequest, starts: Vec<(i32, i64)>) -> Vec<Command> {
+    if starts.is_empty() {
+        return Vec::new();
+    }
+    let (group, topic) = (commit.group.clone(), commit.topic.clone());
+    let ensure = Command::EnsureOffsets {
+        group: group.clone(),
+        topic: topic.clone(),
+        offsets: starts,
+    };
+    // The first command also records that the group pops.
+    vec![ensure, Command::SwitchToPull { group, topic }]
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Pull consumption: reads, consumer offsets, queue locks and queue assignment.
 
 mod assignment;
-mod first_offset;
+mod commits;
+pub(super) mod first_offset;
 mod locks;
 pub(super) mod lost_pulls;
 mod offset_commits;
@@ -18,6 +19,7 @@ use crate::routing::endpoint::Endpoint;
 
 pub(super) const ENDPOINTS: &[&[Endpoint<Pulls>]] = &[
     assignment::ENDPOINTS,
+    commits::ENDPOINTS,
     locks::ENDPOINTS,
     offsets::ENDPOINTS,
     read::ENDPOINTS,

@@ -1,26 +1,22 @@
-//! Consumer offsets (query and commit), queue bounds, and offset lookup by time.
+//! Queries of consumer offsets, queue bounds, and offset lookup by time.
 
 use quorumlog_api::{
-    Cause, ClientResponse, CommitOffsetRequest, Failure, Language, OffsetResponse, Outcome,
-    QueryOffsetRequest, QueuePosition, QueuePositionRequest, Sdk,
+    Cause, ClientResponse, Failure, Language, OffsetResponse, Outcome, QueryOffsetRequest,
+    QueuePosition, QueuePositionRequest, Sdk,
 };
 use quorumlog_protocol::names;
 use quorumlog_runtime::sabotage::{self, Sabotage};
-use quorumlog_store::format::command::QueueId;
-use quorumlog_store::{Command, CommandOutcome, Store, WriteOutcome};
+use quorumlog_store::Store;
 
 use super::Pulls;
 use super::read_replica::recent_bytes;
 use super::reconnections::{Watch, key_of};
-use crate::handlers::context::errors::{truncate_for_remark, unreadable};
-use crate::handlers::retention::offsets::admit_commit;
-use crate::routing::endpoint::{Endpoint, Prepared, client};
+use crate::handlers::context::errors::unreadable;
+use crate::routing::endpoint::{Endpoint, client};
 use crate::routing::request::Request;
-use crate::routing::write::Write;
 
 pub(super) const ENDPOINTS: &[Endpoint<Pulls>] = &[
     client!(QueryOffset => read async consumer_offset, FreshRead).refusing(&refuse_consumer_offset),
-    client!(CommitOffset => write commit, State, committed),
     client!(QueuePosition => read async queue_position, FreshOrSlave),
 ];
 
@@ -32,6 +28,15 @@ enum KnownOffset {
     Unknown,
     /// The group has no offset, and the request has `setZeroIfNotFound=false`.
     UnknownNotZero,
+}
+
+impl KnownOffset {
+    fn offset(self) -> Option<i64> {
+        match self {
+            KnownOffset::Offset(offset) => Some(offset),
+            KnownOffset::Unknown | KnownOffset::UnknownNotZero => None,
+        }
+    }
 }
 
 /// The contents of a queue, as far as they decide where a new group starts.
@@ -137,15 +142,12 @@ pub(super) fn queried(node: &Pulls, group: &str, topic: &str, queue: i32) -> Opt
         queue,
         may_start_at_first: true,
     };
-    match local_offset(node, &args) {
-        KnownOffset::Offset(offset) => Some(offset),
-        KnownOffset::Unknown | KnownOffset::UnknownNotZero => None,
-    }
+    local_offset(node, &args).offset()
 }
 
 /// Returns whether this node's state has an offset for a query.
 pub(super) fn is_known(node: &Pulls, args: &QueryOffsetRequest) -> bool {
-    matches!(local_offset(node, args), KnownOffset::Offset(_))
+    local_offset(node, args).offset().is_some()
 }
 
 async fn consumer_offset(node: &Pulls, _: &Request, args: &QueryOffsetRequest) -> Outcome {
@@ -164,10 +166,7 @@ async fn consumer_offset(node: &Pulls, _: &Request, args: &QueryOffsetRequest) -
 /// starts at the first offset if the master would start a new group there too. Any other group
 /// waits for a master.
 fn offset_without_master(node: &Pulls, args: &QueryOffsetRequest) -> Option<i64> {
-    match local_offset(node, args) {
-        KnownOffset::Offset(offset) => Some(offset),
-        KnownOffset::Unknown | KnownOffset::UnknownNotZero => None,
-    }
+    local_offset(node, args).offset()
 }
 
 /// Returns the offset at which a remote replica without a leader starts a group, if it can choose
@@ -241,91 +240,6 @@ fn offset_before_wakeup(node: &Pulls, request: &Request, args: &QueryOffsetReque
 
 fn offset_response(offset: i64, confirmed: bool) -> ClientResponse {
     ClientResponse::Offset(OffsetResponse { offset, confirmed })
-}
-
-fn commit(
-    node: &Pulls,
-    request: &Request,
-    args: &CommitOffsetRequest,
-) -> Result<Prepared, Failure> {
-    let offset = check_commit(node, args)?;
-    // The Go client commits -1 for queues that it never consumed.
-    if offset < 0 {
-        return Ok(ClientResponse::Done.into());
-    }
-    let (group, topic, queue) = (args.group.clone(), args.topic.clone(), args.queue);
-    let (offset, fence) = admit_commit(&node.retention, &group, &topic, queue, offset)?;
-    // Idle consumers repeat their offsets every 5 s.
-    let is_redundant = node.store.consumer_offset(&group, &topic, queue) == Some(offset);
-    let command = match args.pulled_after {
-        Some(point) if node.offsets.may_be_superseded(request, point) => {
-            return Err(superseded());
-        }
-        Some(point) => Command::CommitPulled {
-            group,
-            queue: QueueId { topic, queue },
-            offset,
-            since: point.position,
-        },
-        None => {
-            node.offsets.note_validated(request);
-            Command::CommitOffset {
-                group,
-                topic,
-                queue,
-                offset,
-            }
-        }
-    };
-    // Fault injection: breaks the invariant that a committed offset survives a node failure.
-    #[cfg(feature = "sabotage")]
-    if sabotage::on(Sabotage::OffsetLocal) {
-        node.store.apply_locally(command);
-        return Ok(ClientResponse::Done.into());
-    }
-    let counted = node.charge_offsets(request, &args.group, &args.topic, &[args.queue])?;
-    Ok(Prepared::Write(Write {
-        guards: vec![Box::new((counted, fence))],
-        is_redundant,
-        ..command.into()
-    }))
-}
-
-fn superseded() -> Failure {
-    Failure::Busy("the offset may have changed since the pull".into())
-}
-
-/// Validates an offset commit, and returns its offset.
-fn check_commit(node: &Pulls, args: &CommitOffsetRequest) -> Result<i64, Failure> {
-    let group = truncate_for_remark(&args.group);
-    let topic = truncate_for_remark(&args.topic);
-    if node.store.group(&args.group).is_none() {
-        let remark = format!("Group {group} not exist!");
-        return Err(Cause::GroupNotFound.refusal(remark));
-    }
-    let Some(config) = node.store.topic(&args.topic) else {
-        let remark = format!("Topic {topic} not exist!");
-        return Err(Cause::TopicNotFound.refusal(remark));
-    };
-    let queues = config.read_queues.max(config.write_queues);
-    if u32::try_from(args.queue).is_ok_and(|queue| queue >= queues) || args.queue < 0 {
-        let remark = format!("queueId[{}] is illegal, topic:[{topic}]", args.queue);
-        return Err(Cause::IllegalQueue.refusal(remark));
-    }
-    let missing = || Cause::InvalidParameter.refusal(format!("Offset is null, topic is {topic}"));
-    args.offset.ok_or_else(missing)
-}
-
-fn committed(_: &Pulls, _: &Request, outcome: WriteOutcome) -> Outcome {
-    let (cause, what) = match outcome {
-        WriteOutcome::Command(CommandOutcome::NoSuchTopic) => (Cause::TopicNotFound, "topic"),
-        WriteOutcome::Command(CommandOutcome::NoSuchGroup) => (Cause::GroupNotFound, "group"),
-        WriteOutcome::Command(CommandOutcome::Gone) => return Err(superseded()),
-        _ => return Ok(ClientResponse::Done),
-    };
-    Err(cause.refusal(format!(
-        "the {what} was deleted while the offset was being committed"
-    )))
 }
 
 async fn queue_position(node: &Pulls, request: &Request, args: &QueuePositionRequest) -> Outcome {

@@ -47,6 +47,14 @@ struct Plan {
     topic_sys_flag: i32,
 }
 
+impl Plan {
+    /// Returns whether a read has stopped at `from`, before a message of another member.
+    fn is_paused(&self, found: &PullResponse, from: i64) -> bool {
+        matches!(self.filter, Filter::Disputed(_))
+            && (found.status, found.next) == (PullStatus::NoMatch, from)
+    }
+}
+
 /// Commits the consumer offset that a local client's pull carries. This is best effort: the pull
 /// does not wait for it, and clients also send explicit commits.
 pub(crate) fn commit_offset(node: &Pulls, request: &Request) {
@@ -114,7 +122,7 @@ async fn pull(node: &Pulls, request: &Request, pull: &PullRequest) -> Outcome {
         return Ok(retry_immediately(node, &plan, pull.offset));
     }
     let mut found = read(node, request, &plan, pull.offset, usize::MAX).await?;
-    if found.status.is_caught_up() {
+    if found.status.is_caught_up() || plan.is_paused(&found, pull.offset) {
         return long_poll(node, request, pull, &plan, found.next).await;
     }
     if !found.status.is_offset_moved() {
@@ -257,6 +265,10 @@ fn plan(node: &Pulls, pull: &PullRequest, request: &Request) -> Result<Plan, Fai
             Err(refusal)
         }
     })?;
+    let filter = match registered.has_conflict {
+        true => node.clients.filter_in_conflict(request, pull, filter),
+        false => filter,
+    };
     Ok(Plan {
         group,
         topic: Arc::from(pull.topic.as_str()),
@@ -433,13 +445,15 @@ async fn long_poll(
     // A pull that arrives during shutdown waits until its connection closes. An immediate empty
     // response would make the client poll in a tight loop.
     let stopping = node.routing.is_stopping();
+    // The end of the conflict cancels a paused poll, like any change of the filters.
+    let mut is_paused = false;
     while Instant::now() < until {
         let grown = poll.grown();
         if let Some(moved) = follow_reset(node, pull, plan).await? {
             return Ok(moved);
         }
         let end = node.store.queue_bounds(&plan.topic, plan.queue);
-        if end.is_some_and(|(_, end)| end != from) {
+        if !is_paused && end.is_some_and(|(_, end)| end != from) {
             check_still_permitted(node, plan)?;
             let found = read(node, request, plan, from, request.bytes_max_after_wait()).await?;
             if found.status == PullStatus::Found
@@ -448,6 +462,7 @@ async fn long_poll(
             {
                 return Ok(respond(node, plan, found));
             }
+            is_paused = plan.is_paused(&found, from);
             from = found.next;
             tokio::task::yield_now().await;
             continue;
@@ -476,7 +491,11 @@ async fn long_poll(
 /// only if this node's state is current.
 async fn final_read(node: &Pulls, request: &Request, plan: &Plan, from: i64) -> Outcome {
     let is_current = node.routing.becomes_current(FRESHNESS_WAIT).await;
-    let found = read(node, request, plan, from, request.bytes_max_after_wait()).await?;
+    let mut found = read(node, request, plan, from, request.bytes_max_after_wait()).await?;
+    // "No match" would make the client pull again without a pause.
+    if plan.is_paused(&found, from) {
+        found = deferred(node, plan, from);
+    }
     if found.status == PullStatus::Found || is_current {
         Ok(respond(node, plan, found))
     } else {

@@ -1,6 +1,6 @@
 //! Finds the consumer groups that hold the log, for `status`, the alerts and the refusals.
 //!
-//! Unread messages stay, so a forgotten group fills the disk, and so does a retention time that is
+//! Unread messages stay, so an unused group fills the disk, and so does a retention time that is
 //! too long for it. Both must be reported long before sends are refused.
 
 use std::collections::BTreeMap;
@@ -100,8 +100,18 @@ fn examine(
     };
     let survey = store.survey(urgent, &keys.disposable_groups)?;
     let holders = worst(store, &survey, urgent.end(), NAMED_MAX)?;
-    let mut broadcasting = store.protected_groups(|group| group.broadcast_enable);
-    broadcasting.truncate(NAMED_MAX);
+    let protected = store.protected_groups();
+    let broadcasts = |name: &&String| {
+        store
+            .group(name)
+            .is_some_and(|group| group.broadcast_enable)
+    };
+    let broadcasting = protected
+        .iter()
+        .filter(broadcasts)
+        .take(NAMED_MAX)
+        .cloned()
+        .collect();
     let names = survey.holders.iter().map(|holder| &*holder.group);
     let capacity = end.saturating_sub(store.trimmed()) + available;
     let half_ms = match end.checked_sub(capacity / 2) {
@@ -109,7 +119,7 @@ fn examine(
         None => None,
     };
     let report = ProtectionReport {
-        groups: store.protected_groups(|_| true).len() as u64,
+        groups: protected.len() as u64,
         holding: holders.iter().map(|holder| holder.group.clone()).collect(),
         broadcasting,
         older_nodes: Vec::new(),
@@ -140,7 +150,7 @@ pub(super) fn beyond_size_limit(
     ends.iter().rfind(is_beyond).copied().unwrap_or(0)
 }
 
-/// Describes up to `count` holders of the segments up to `due`. Those that hold the oldest segment
+/// Describes up to `count` holders of the segments up to `due`. The holders of the oldest segment
 /// come first, because the release of another group frees nothing. May block.
 pub(super) fn worst(
     store: &Store,

@@ -8,6 +8,7 @@ mod fence;
 mod hindrance;
 mod holders;
 pub(super) mod limits;
+mod new_topics;
 pub(super) mod offsets;
 pub(super) mod protection;
 mod recount;
@@ -27,6 +28,10 @@ pub(super) fn start_tasks(node: Proposing<Retention>, tasks: &Tasks) {
     let poll = async move { poller.voter_limits.poll(&poller).await };
     tasks.spawn("request retention limits", poll);
     tasks.spawn("find the holders of the log", holders::watch(node.clone()));
+    tasks.spawn(
+        "find the readers of new topics",
+        new_topics::watch(node.clone()),
+    );
     tasks.spawn("observe filters", agreement::watch(node.clone()));
     tasks.spawn("delete old messages", deletion::run(node));
 }

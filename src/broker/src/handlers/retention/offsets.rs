@@ -83,9 +83,8 @@ pub(crate) fn admit_commit(
              protected group {group} would skip messages. Commit at most that end"
         )));
     }
-    let key = (group.into(), topic.into(), queue);
-    let skipped = node.skipped.around(&key, offset.max(min));
-    let skipped = skipped.filter(|known| is_still_unmatched(node, &key, known));
+    let skipped = node.skipped.around(group, topic, queue, offset.max(min));
+    let skipped = skipped.filter(|known| is_still_unmatched(node, group, topic, known));
     let offset = skipped.map_or(offset.max(min), |known| known.offsets.end);
     // A trim that was planned with the stored offset must not follow a lower one.
     // Other groups are not fenced, because the commits of thousands would starve the trims.
@@ -127,16 +126,30 @@ pub(crate) fn start_new_queues(
         let queues: Vec<_> = gained[&*topic].clone().filter(is_new).collect();
         let charges = node.charge_offsets(request, &group, &topic, &queues)?;
         write.guards.push(Box::new(charges));
-        let first = |queue| store.queue_bounds(&topic, queue).map_or(0, |(min, _)| min);
-        let offsets = queues.iter().map(|&queue| (queue, first(queue))).collect();
-        write.first.push(Command::ResetOffsets {
-            group,
-            topic,
-            offsets,
-            by_pull: false,
-        });
+        write
+            .first
+            .push(start_at_first(store, &group, &topic, queues));
     }
     Ok(write)
+}
+
+/// Returns the command that sets a group's offsets in `queues` to their first messages.
+pub(super) fn start_at_first(
+    store: &Store,
+    group: &str,
+    topic: &str,
+    queues: impl IntoIterator<Item = i32>,
+) -> Command {
+    let first = |queue| store.queue_bounds(topic, queue).map_or(0, |(min, _)| min);
+    Command::ResetOffsets {
+        group: group.into(),
+        topic: topic.into(),
+        offsets: queues
+            .into_iter()
+            .map(|queue| (queue, first(queue)))
+            .collect(),
+        by_pull: false,
+    }
 }
 
 /// Raises the offsets of the readers that a trim has passed to the minimum of their queues.
@@ -180,7 +193,7 @@ pub(super) async fn repair_all(node: &Proposing<Retention>) -> Result<(), Failur
 }
 
 fn protected(store: &Store) -> impl Iterator<Item = SubscriptionGroupConfig> {
-    let names = store.protected_groups(|_| true).into_iter();
+    let names = store.protected_groups().into_iter();
     names.filter_map(|name| store.group(&name))
 }
 
@@ -206,7 +219,7 @@ async fn propose(node: &Proposing<Retention>, commits: Vec<Command>) -> Result<(
 }
 
 /// Returns whether the result of a test still holds, and no reset asks for those messages.
-fn is_still_unmatched(node: &Retention, (group, topic, _): &Key, tested: &Unmatched) -> bool {
+fn is_still_unmatched(node: &Retention, group: &str, topic: &str, tested: &Unmatched) -> bool {
     let filter = Selection::of(node, group, topic).map(|now| now.hash());
     let is_reset = node
         .store
@@ -245,7 +258,7 @@ pub(super) async fn skip_unmatched(
             first < offsets.end && node.store.messages_in(topic, *queue, first..offsets.start) == 0
         };
         if start.is_some_and(is_within)
-            && is_still_unmatched(node, &key, &tested)
+            && is_still_unmatched(node, group, topic, &tested)
             && !sabotage::on(Sabotage::UnmatchedMessagesHold)
         {
             static LINES: LogRateLimit = LogRateLimit::new();

@@ -41,9 +41,9 @@ impl Skipped {
     }
 
     /// Returns the skipped offsets that include `offset`.
-    pub fn around(&self, key: &Key, offset: i64) -> Option<Unmatched> {
-        let all = self.by_queue.read();
-        all.get(key)
+    pub fn around(&self, group: &str, topic: &str, queue: i32, offset: i64) -> Option<Unmatched> {
+        let all = Some(self.by_queue.read()).filter(|all| !all.is_empty())?;
+        all.get(&(group.into(), topic.into(), queue))
             .filter(|known| known.offsets.contains(&offset))
             .cloned()
     }

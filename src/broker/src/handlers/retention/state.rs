@@ -16,11 +16,13 @@ use super::skipped::Skipped;
 use super::streaks::{Key, Streak};
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
+use crate::handlers::naming::Naming;
 use crate::handlers::pending::Pending;
 
 pub(crate) struct Retention {
     context: Arc<Context>,
     pub(super) clients: Arc<Clients>,
+    pub(super) naming: Arc<Naming>,
     pub(super) pending: Arc<Pending>,
     /// Whether an admin has requested the deletion of expired segments, and it is incomplete.
     pub(super) expiry_requested: AtomicBool,
@@ -40,7 +42,12 @@ pub(crate) struct Retention {
 impl_feature!(Retention);
 
 impl Retention {
-    pub fn new(context: Arc<Context>, clients: Arc<Clients>, pending: Arc<Pending>) -> Self {
+    pub fn new(
+        context: Arc<Context>,
+        clients: Arc<Clients>,
+        naming: Arc<Naming>,
+        pending: Arc<Pending>,
+    ) -> Self {
         Retention {
             expiry_requested: AtomicBool::new(false),
             voter_limits: VoterLimits::new(),
@@ -53,6 +60,7 @@ impl Retention {
             hindrance: RwLock::default(),
             context,
             clients,
+            naming,
             pending,
         }
     }

@@ -164,9 +164,7 @@ fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeR
     let mut warnings = warnings::of_node(node, report.leads());
     warnings.extend(warnings::of_retention(report));
     warnings.extend(report.replicas.iter().filter_map(backlog::warning));
-    warnings.extend(warnings::of_conflicts(
-        node.clients.registry().conflicts(None),
-    ));
+    warnings.extend(warnings::of_conflicts(node.clients.filter_conflicts(None)));
     warnings.extend(backup_warnings(report));
     warnings.extend(report.has_given_way.then(reasons::gave_way));
     report.warnings = warnings.into_iter().map(|why| report.record(why)).collect();

@@ -105,6 +105,7 @@ fn add_node_keys(node: &Reporting, table: &mut BTreeMap<String, String>) {
     let nodes = node.routing.names.data_nodes().into_iter();
     let nodes = nodes.map(|node| format!("{}={}", NodeName(node.node), node.address));
     put("raftAddresses", nodes.collect::<Vec<_>>().join(";"));
+    put("pendingBytes", node.store.pending_bytes().to_string());
     put("timerCongestNum", node.store.pending_timers().to_string());
     put(
         "openTransactions",

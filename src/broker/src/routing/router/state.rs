@@ -27,7 +27,7 @@ type WatchPoll<N> = for<'a> fn(&'a N, &Request, &ClientResponse) -> BoxFuture<'a
 /// The functions through which the broker sees requests whose handlers run on other nodes.
 pub(crate) struct Observers<N> {
     /// Called with each admitted request of a local client, before the request is routed.
-    pub admitted: fn(&N, &Request),
+    pub admitted: fn(&N, &mut Request),
     /// Called with a peer's outcome of a lookup, and with the applied index of that peer. Returns
     /// the outcome for the client.
     pub relayed: fn(&N, &Request, Outcome, u64) -> Outcome,

@@ -80,6 +80,7 @@ impl FrameOrigin {
         let wire_bytes = frame.raw.len();
         Ok(Request {
             channel: self.channel,
+            is_one_way: frame.header.is_oneway(),
             wire_bytes,
             waited: arrival.waited,
             ..Request::new(decode(frame)?, caller, arrival.at)

@@ -513,7 +513,7 @@ fn protection(out: &mut Series, report: &NodeReport) {
 /// one sum. That sum is also exported if it is 0.
 fn kept_topics(out: &mut Series, node: &Node, named_max: usize) {
     let mut counts = BTreeMap::<String, u64>::new();
-    let protected = node.store.protected_groups(|_| true).into_iter();
+    let protected = node.store.protected_groups().into_iter();
     for group in protected.filter_map(|name| node.store.group(&name)) {
         for topic in group.kept_topics() {
             *counts.entry(topic.to_string()).or_default() += 1;
@@ -534,13 +534,7 @@ fn kept_topics(out: &mut Series, node: &Node, named_max: usize) {
 fn consumers(out: &mut Series, node: &Node, named_max: usize) {
     let forced = node.pull.forced_rebalances();
     out.put("quorumlog_forced_rebalances_total", &[], forced as f64);
-    for (group, topic) in node
-        .clients
-        .registry()
-        .conflicts(None)
-        .iter()
-        .take(named_max)
-    {
+    for (group, topic) in node.clients.filter_conflicts(None).iter().take(named_max) {
         let labels = [("consumer_group", &**group), ("topic", &**topic)];
         out.put("quorumlog_filter_conflict", &labels, 1.0);
     }

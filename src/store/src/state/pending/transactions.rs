@@ -180,6 +180,13 @@ impl OpenTransactions {
         self.schedule(scope).map_or(0, Schedule::len)
     }
 
+    /// Returns the number of transactions with at least `checks` checks, up to `limit`.
+    pub(crate) fn count_checked(&self, checks: u32, limit: usize) -> usize {
+        let immune = false;
+        let first = (Stage { checks, immune }, i64::MIN, i64::MIN);
+        self.all.range(first..).take(limit).count()
+    }
+
     /// Iterates over the producer groups with their numbers of open transactions.
     pub(crate) fn groups(&self) -> impl Iterator<Item = (Arc<str>, usize)> {
         let groups = self.by_group.iter();

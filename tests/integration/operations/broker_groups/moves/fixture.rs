@@ -112,16 +112,21 @@ pub struct Site {
 
 impl Site {
     pub async fn start(new_nodes: usize) -> Site {
+        Site::start_with(new_nodes, &[]).await
+    }
+
+    pub async fn start_with(new_nodes: usize, more: &[(&str, &str)]) -> Site {
         let (dir, mut old) = deployment();
         let mut new = old.beside(NEW);
         let secret = dir.path().join("cluster.secret");
         std::fs::write(&secret, "planted-cluster-secret-0123456789abcdef\n").unwrap();
         let root = json!({"username": "root", "password": password("root")});
-        let keys = format!(
+        let mut keys = format!(
             "clusterSecretFile={}\nclusterSecretForNamesrv=false\nauthenticationEnabled=true\n\
              authorizationEnabled=true\ninitAuthenticationUser={root}",
             secret.display()
         );
+        keys.extend(more.iter().map(|(key, value)| format!("\n{key}={value}")));
         Identity::set_for_thread(identity("root"));
         for (group, nodes) in [(&mut old, 1), (&mut new, new_nodes)] {
             done(group.start_group(nodes, &keys));

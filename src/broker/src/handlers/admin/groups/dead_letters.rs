@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorumlog_api::{Cause, Failure};
+use quorumlog_protocol::access::Actions;
 use quorumlog_protocol::body::dead_letters::{BATCH_MAX, Letter, Page, Settled};
 use quorumlog_protocol::body::{ConsumerData, json};
 use quorumlog_protocol::codes::response;
@@ -23,6 +24,7 @@ use super::resend_rules::{self as rules, Obstacle, Readers};
 use crate::handlers::admin::Admin;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
+use crate::handlers::pending::abandoned;
 use crate::handlers::pending::delivery::{PIPELINE, deliver_by};
 use crate::routing::endpoint::{Endpoint, admin};
 use crate::routing::request::Request;
@@ -75,11 +77,8 @@ async fn resend(node: &Proposing<Admin>, request: &Request) -> Result<Reply, Fai
     let group = Group::of(node, request)?;
     let offsets = group.requested()?;
     let messages = group.read(offsets.clone()).await?;
-    let writes: Result<Vec<_>, _> = messages
-        .iter()
-        .map(|message| group.requeue(message))
-        .collect();
-    let writes = writes.map_err(|why| Cause::Failed.refusal(format!("cannot resend: {why}")))?;
+    let writes = messages.iter().map(|message| group.resend(message));
+    let writes = writes.collect::<Result<_, _>>()?;
     let count = deliver_by(node, writes, request.deadline).await?;
     Ok(group.settled("resent", count, offsets))
 }
@@ -157,7 +156,8 @@ impl<'a> Group<'a> {
         let record = Record::stored(message);
         let (hot, position) = (record.properties().hot(), record.physical_offset() as u64);
         let offset_id = || offset_message_id(record.store_host(), position);
-        let origin = self.origin_of(&record);
+        let of_transaction = abandoned::destination(&record);
+        let origin = of_transaction.map_or_else(|| self.origin_of(&record), Ok);
         Letter {
             offset: record.queue_offset(),
             position,
@@ -169,6 +169,7 @@ impl<'a> Group<'a> {
             obstacle: origin
                 .and_then(|origin| self.destination(origin))
                 .err()
+                .filter(|_| of_transaction.is_none())
                 .map(|why| why.to_string()),
         }
     }
@@ -202,6 +203,17 @@ impl<'a> Group<'a> {
             _ if self.keeps_order => Err(Obstacle::Orderly),
             _ => Ok(topic),
         }
+    }
+
+    /// Builds the operation that resends a dead letter. An abandoned transaction is opened again.
+    fn resend(&self, message: &Bytes) -> Result<Write, Failure> {
+        let Some(topic) = abandoned::destination(&Record::stored(message)) else {
+            let refusal = |why| Cause::Failed.refusal(format!("cannot resend: {why}"));
+            return self.requeue(message).map_err(refusal);
+        };
+        self.node
+            .check_message(&self.request.caller, topic, Actions::UPDATE)?;
+        abandoned::reopen(&self.node.pending, self.request, message, true)
     }
 
     /// Builds the operation that replaces a dead letter with a copy that has not failed yet.

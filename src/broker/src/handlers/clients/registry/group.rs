@@ -44,22 +44,44 @@ pub(super) struct Consumers {
 }
 
 pub(super) struct Topic {
-    pub subscription: Arc<SubscriptionData>,
-    /// The number of members with each [`filter_hash`]. With these counts, a heartbeat need not
-    /// scan the other members.
-    members: BTreeMap<u64, usize>,
-    /// The time since which the members have had different filters.
-    pub conflict_since: Option<Instant>,
+    /// The subscription with the newest version.
+    pub newest: Announced,
+    /// The members' subscriptions by [`filter_hash`], each with its number of members. With these
+    /// counts, a heartbeat need not scan the other members.
+    pub filters: BTreeMap<u64, (Announced, usize)>,
     /// The time of the first subscription, or at which the last member with some filter left it.
     pub changed: Instant,
-    _permit: Permit,
+}
+
+/// A subscription from a heartbeat. Its clones share their memory.
+#[derive(Clone)]
+pub(super) struct Announced {
+    pub subscription: Arc<SubscriptionData>,
+    hash: u64,
+    _permit: Arc<Permit>,
+}
+
+impl Announced {
+    fn version(&self) -> i64 {
+        self.subscription.data.version
+    }
 }
 
 impl Topic {
-    /// Returns whether all members that subscribe to the topic have the filter of `subscription`.
+    /// Returns whether all members that subscribe to the topic have the filter of `newest`.
     pub fn is_agreed(&self) -> bool {
-        let hash = filter_hash(&self.subscription.data);
-        self.members.keys().eq([&hash])
+        self.filters.keys().eq([&self.newest.hash])
+    }
+
+    /// Replaces `newest` if no member has its filter. The remaining members would otherwise skip
+    /// messages by the filter of a member that has left.
+    fn elect_newest(&mut self) {
+        let all = self.filters.values().map(|(announced, _)| announced);
+        if !self.filters.contains_key(&self.newest.hash)
+            && let Some(newest) = all.max_by_key(|announced| announced.version())
+        {
+            self.newest = newest.clone();
+        }
     }
 }
 
@@ -101,41 +123,45 @@ impl Consumers {
         charge: impl Fn(u64) -> Permit,
         on_change: impl Fn(&str),
     ) -> Filters {
-        let announced = |data: &Subscription| Arc::new(SubscriptionData::new(data.clone()));
         let mut filters = Filters::new();
         for data in subscriptions {
-            let hash = filter_hash(data);
+            // A heartbeat may name a topic twice.
+            let Entry::Vacant(first) = filters.entry(data.topic.clone()) else {
+                continue;
+            };
+            let hash = *first.insert(filter_hash(data));
+            let known = self.topics.get(&data.topic);
+            let same = known.and_then(|known| known.filters.get(&hash));
+            let is_new = same.is_none();
+            let announced = match same {
+                Some((same, _)) if same.version() >= data.version => same.clone(),
+                _ => Announced {
+                    subscription: Arc::new(SubscriptionData::new(data.clone())),
+                    hash,
+                    _permit: Arc::new(charge(subscription_bytes(data))),
+                },
+            };
             let known = self.topics.entry(data.topic.clone());
             let known = known.or_insert_with(|| Topic {
-                subscription: announced(data),
-                members: BTreeMap::new(),
-                conflict_since: None,
+                newest: announced.clone(),
+                filters: BTreeMap::new(),
                 changed: Instant::now(),
-                _permit: charge(subscription_bytes(data)),
             });
-            let current = &known.subscription.data;
-            let (current_hash, version) = (filter_hash(current), current.version);
-            // The member with the newest version has left, for example after a rollback. A member
-            // that has just changed to an older version may only have sent a delayed heartbeat.
-            let is_orphaned = !known.members.contains_key(&current_hash)
-                && before.get(&data.topic) == Some(&hash);
-            let replaces = data.version > version || is_orphaned;
+            let own = before.get(&data.topic);
+            // A member that has just changed to an older version may only have sent a delayed
+            // heartbeat. The next heartbeat shows that its filter has really changed.
+            let is_orphaned = !known.filters.contains_key(&known.newest.hash) && own == Some(&hash);
+            let replaces = data.version > known.newest.version() || is_orphaned;
             // Each member checks responses against its own filter, so each change counts.
-            let has_changed = before.get(&data.topic).is_some_and(|own| *own != hash);
-            if has_changed || known.members.is_empty() || (replaces && hash != current_hash) {
+            let has_changed = own.is_some_and(|own| *own != hash);
+            if has_changed || is_new || (replaces && hash != known.newest.hash) {
                 on_change(&data.topic);
             }
             if replaces {
-                known.subscription = announced(data);
-                known._permit = charge(subscription_bytes(data));
+                known.newest = announced.clone();
             }
-            // A heartbeat may name a topic twice.
-            if let Entry::Vacant(first) = filters.entry(data.topic.clone()) {
-                *known.members.entry(*first.insert(hash)).or_default() += 1;
-            }
-            if known.members.len() > 1 {
-                known.conflict_since.get_or_insert_with(Instant::now);
-            }
+            let count = known.filters.get(&hash).map_or(0, |(_, count)| *count);
+            known.filters.insert(hash, (announced, count + 1));
         }
         filters
     }
@@ -154,20 +180,32 @@ impl Consumers {
         Some(self.notified)
     }
 
-    /// Removes the subscriptions that [`Consumers::subscribe`] has added for one member.
-    pub fn unsubscribe(&mut self, filters: &Filters) {
+    /// Removes the subscriptions that [`Consumers::subscribe`] has added for one member. Calls
+    /// `on_change` with each topic that has lost one of several filters.
+    pub fn unsubscribe(&mut self, filters: &Filters, on_change: impl Fn(&str)) {
         for (name, hash) in filters {
             let topic = self.topics.get_mut(name).expect("a member has the topic");
-            let count = topic.members.get_mut(hash).expect("a member is counted");
+            let (_, count) = topic.filters.get_mut(hash).expect("a member is counted");
             *count -= 1;
-            if *count == 0 {
-                topic.members.remove(hash);
-                topic.changed = Instant::now();
+            if *count > 0 {
+                continue;
             }
-            match topic.members.len() {
-                0 => _ = self.topics.remove(name),
-                1 => topic.conflict_since = None,
-                _ => {}
+            topic.filters.remove(hash);
+            topic.changed = Instant::now();
+            if topic.filters.is_empty() {
+                self.topics.remove(name);
+            } else {
+                on_change(name);
+            }
+        }
+    }
+
+    /// Like [`Consumers::unsubscribe`], for a member that has left the group.
+    pub fn remove_filters(&mut self, filters: &Filters, on_change: impl Fn(&str)) {
+        self.unsubscribe(filters, on_change);
+        for name in filters.keys() {
+            if let Some(topic) = self.topics.get_mut(name) {
+                topic.elect_newest();
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The consumers of all nodes, for a group behind a group address. This module performs no I/O.
+//! The consumers of all nodes that use gRPC or a group address. This module performs no I/O.
 //!
 //! Such a client is connected to one node only. If that node fails, the load balancer connects the
 //! client to another node, and Java 4.9 and Go clients send no heartbeat there for up to 30 s.
@@ -20,7 +20,9 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_api::{Caller, MemberCursor, MemberRecord, MembersResponse, Presence, Process};
+use quorumlog_api::{
+    Caller, Listener, MemberCursor, MemberRecord, MembersResponse, Presence, Process,
+};
 use quorumlog_limits::Permit;
 use quorumlog_protocol::body::Heartbeat;
 use quorumlog_raft::NodeId;
@@ -36,6 +38,8 @@ const ORPHAN_AGE_MAX: Duration = Duration::from_secs(65);
 /// The time for which a member stays after its connection has closed. Clients reconnect within 5 s,
 /// for their next offset commit.
 const RECONNECT_GRACE: Duration = Duration::from_secs(8);
+/// The same for a gRPC client, which reconnects for its next poll.
+const GRPC_RECONNECT_GRACE: Duration = Duration::from_secs(3);
 /// The size in bytes above which a response takes no further record.
 const RESPONSE_BYTES: u64 = 256 * 1024;
 /// The approximate memory of a record in bytes, beyond its encoded size.
@@ -105,6 +109,10 @@ impl SharedMembers {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     /// Records a heartbeat on a local connection, and returns the new records. `now_ms` is log
     /// time, which orders heartbeats at nodes that have not heard of each other's.
     pub fn heartbeat(
@@ -164,10 +172,14 @@ impl SharedMembers {
             };
             entry.matched.retain(|id| *id != Local(connection));
             if entry.record.presence == Presence::Connected(self.own, connection) {
+                let grace = match entry.record.caller.listener {
+                    Listener::Grpc => GRPC_RECONNECT_GRACE,
+                    _ => RECONNECT_GRACE,
+                };
                 self.demote(&key, Presence::Detached);
                 self.entries
                     .entry(key)
-                    .and_modify(|entry| entry.grace_end = Some(Instant::now() + RECONNECT_GRACE));
+                    .and_modify(|entry| entry.grace_end = Some(Instant::now() + grace));
             }
         }
     }

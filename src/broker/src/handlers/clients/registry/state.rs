@@ -9,6 +9,7 @@ use quorumlog_protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscripti
 use super::bounds::{ClientsError, REGISTRATION_BYTES, subscription_bytes, topic_list_bytes};
 use super::filter_changes::FilterChanges;
 use super::group::{Consumers, Location, Member, MemberConnection, remove_connection};
+use crate::handlers::clients::subscription::filter_hash;
 
 #[derive(Default)]
 pub(super) struct State {
@@ -95,7 +96,14 @@ impl State {
                 .map_or(0, Permit::amount);
             let of_topic = |new: &Subscription| {
                 let known = group.and_then(|group| group.topics.get(&new.topic));
-                let held = known.map_or(0, |topic| subscription_bytes(&topic.subscription.data));
+                // A subscription replaces one with its filter, or one that only its member has.
+                let replaced = known.and_then(|topic| {
+                    let own = || topic.filters.get(member?.topics.get(&new.topic)?);
+                    let same = topic.filters.get(&filter_hash(new));
+                    same.or_else(|| own().filter(|(_, members)| *members == 1))
+                });
+                let held =
+                    replaced.map_or(0, |(old, _)| subscription_bytes(&old.subscription.data));
                 subscription_bytes(new).saturating_sub(held)
             };
             let of_topics: u64 = data.subscriptions.iter().map(of_topic).sum();
@@ -155,7 +163,7 @@ impl State {
             .get_mut(client)
             .expect("inserted above")
             .topics = filters;
-        group.unsubscribe(&before);
+        group.unsubscribe(&before, on_change);
         new_member || with_both > count.min(group.topics.len())
     }
 
@@ -193,7 +201,9 @@ impl State {
                 };
                 let gone = remove_connection(&mut group.members, &registration.client, location);
                 if let Some(member) = &gone {
-                    group.unsubscribe(&member.topics);
+                    let changes = &self.filter_changes;
+                    let on_change = |topic: &str| changes.announce(&registration.group, topic);
+                    group.remove_filters(&member.topics, on_change);
                 }
                 if group.members.is_empty() {
                     self.consumers.remove(&registration.group);

@@ -386,7 +386,7 @@ fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
 #[tokio::test(start_paused = true)]
 async fn a_group_counts_as_broadcasting_only_if_all_members_broadcast() {
     use MessageModel::{Broadcasting, Clustering};
-    for (first, expected) in [(Broadcasting, (true, 0)), (Clustering, (false, 1))] {
+    for (first, expected) in [(Broadcasting, (true, 0)), (Clustering, (false, 0))] {
         let clients = registry();
         let channels = [channel(1), channel(2)];
         for (at, (tag, message_model)) in
@@ -402,7 +402,6 @@ async fn a_group_counts_as_broadcasting_only_if_all_members_broadcast() {
                 .heartbeat(&channels[at], CALLER, &heartbeat)
                 .unwrap();
         }
-        tokio::time::advance(CONFLICT_REPORTED_AFTER).await;
         let found = (clients.only_broadcasts("g"), clients.conflicts(None).len());
         assert_eq!(found, expected, "{first:?}");
     }

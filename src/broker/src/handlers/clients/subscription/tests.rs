@@ -21,6 +21,7 @@ fn code(refusal: &Failure) -> i32 {
 
 fn known(expression: &str, version: i64) -> Registered {
     Registered {
+        has_conflict: false,
         group: true,
         broadcasting: false,
         is_push: true,

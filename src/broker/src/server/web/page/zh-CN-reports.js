@@ -110,7 +110,7 @@ export default {
   disk_too_small: "按最近的写入速率，磁盘会在消息过期之前写满，届时发送将被拒绝。请扩容磁盘，或运行 `quorumlog config set fileReservedTime={hours}`",
   transactions_unanswered: "至少 {count} 个事务在 15 次回查后仍没有结果。请修复回查程序，或手动结束这些事务（`quorumlog transaction list`）",
   version_deletes_unread: "{node} 运行的版本是 {version}，它担任 Leader 时会删除未读消息",
-  filters_conflict: "{groups} 的成员使用不同的过滤条件，因此会跳过彼此的消息。请让同一消费者组的所有成员使用相同的订阅（docs/reference/protocol.md#consumer-groups）",
+  filters_conflict: "{groups} 的成员使用不同的过滤条件，因此它们的队列可能暂停。请让同一消费者组的所有成员使用相同的订阅（docs/reference/protocol.md#consumer-groups）",
   protection_broadcasts: "keep.unread 不保护 {groups} 的广播消费者。请设置 consumeBroadcastEnable=false，或删除 keep.unread",
   limit_near: "{key}={limit} 已使用 {used}，达到拒绝客户端时用量的 {percent}%。请减少用量，或提高上限（docs/reference/limits.md）",
 

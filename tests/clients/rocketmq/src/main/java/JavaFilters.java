@@ -19,6 +19,7 @@ import org.apache.rocketmq.common.message.MessageExt;
  * <ul>
  *   <li>{@code sql}, {@code tags}: a push consumer of the tag {@code old}. It adds the tag {@code
  *       new} when it receives the body {@code widen}. The body {@code slow} takes 30 s.
+ *   <li>{@code wide}: a push consumer of the tags {@code old} and {@code new}.
  *   <li>{@code lite}: a lite pull consumer of the tag {@code rare}.
  * </ul>
  */
@@ -27,7 +28,7 @@ public final class JavaFilters {
         if (arguments[2].equals("lite")) {
             pull(arguments[0], arguments[1]);
         } else {
-            push(arguments[0], arguments[1], arguments[2].equals("sql"));
+            push(arguments[0], arguments[1], arguments[2]);
         }
         System.out.println(JSONObject.of("started", true));
         while (System.in.read() >= 0) {}
@@ -35,11 +36,13 @@ public final class JavaFilters {
         System.exit(0);
     }
 
-    private static void push(String names, String topic, boolean isSql) throws Exception {
+    private static void push(String names, String topic, String kind) throws Exception {
+        boolean isSql = kind.equals("sql");
         var consumer = new DefaultMQPushConsumer("filters");
         consumer.setNamesrvAddr(names);
-        consumer.subscribe(topic, isSql ? MessageSelector.bySql("TAGS = 'old'") : MessageSelector.byTag("old"));
+        var narrow = isSql ? MessageSelector.bySql("TAGS = 'old'") : MessageSelector.byTag("old");
         var wider = isSql ? MessageSelector.bySql("TAGS IN ('old', 'new')") : MessageSelector.byTag("old || new");
+        consumer.subscribe(topic, kind.equals("wide") ? wider : narrow);
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             try {
                 switch (new String(messages.get(0).getBody(), UTF_8)) {
