@@ -90,7 +90,7 @@ def test_resets_repeat_nothing_behind_a_slow_message(client, groups, out):
     names = group.addresses("names")
     if client == "go":
         builds.prepare("go")
-        consumer = Script("go", [builds.BUILD / "go/slow", names, TOPIC], out)
+        consumer = Script("go", [builds.BUILD / "go/slow", names, TOPIC, GROUP, "push", "*"], out)
     else:
         consumer = java(out, "JavaFilters", names, TOPIC, "tags")
     wait_for_all(consumer, send(node.address, "old", (f"first-{n}" for n in range(QUEUES))))

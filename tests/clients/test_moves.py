@@ -18,7 +18,6 @@ from harness.waiting import patiently, wait_for
 
 TOPIC = "events"
 PROGRAM = builds.SOURCES / "rocketmq/src/main/java/JavaFollows.java"
-SET_MODE = 401
 SUBSCRIBERS = ["push-slow", "orderly-slow", "broadcasting-quick", "broadcasting-slow", "tags"]
 SAFE = "safe to shut it down"
 # With this ratio, a queue is never young, so a group without an offset starts at its end.
@@ -49,7 +48,9 @@ class Site:
         for name in {name.split("-")[0] for name in consumers} - {"broadcasting"}:
             self.create_group(group, name)
         if "pop" in consumers:
-            admin.call(group.master, SET_MODE, dict(topic=TOPIC, consumerGroup="pop", mode="POP"))
+            admin.call(
+                group.master, admin.SET_MODE, dict(topic=TOPIC, consumerGroup="pop", mode="POP")
+            )
 
     def create_group(self, group, name):
         admin.create_group(group.master, name)

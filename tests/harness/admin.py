@@ -31,6 +31,7 @@ END_TRANSACTION = 37
 GET_ROUTE = 105
 GET_CLUSTER = 106
 CREATE_GROUP = 200
+SET_MODE = 401
 ELECT_MASTER = 1002
 CREATE_USER = 3001
 CREATE_ACL = 3006
@@ -248,8 +249,8 @@ def commit_offset(address, group, topic, offset, queue=0):
     )
 
 
-def consumer_offset(address, group, topic):
-    reply, _ = respond(address, QUERY_OFFSET, consumerGroup=group, topic=topic, queueId=0)
+def consumer_offset(address, group, topic, queue=0):
+    reply, _ = respond(address, QUERY_OFFSET, consumerGroup=group, topic=topic, queueId=queue)
     return int(reply["extFields"]["offset"])
 
 

@@ -18,6 +18,13 @@ BEHIND_HAPROXY = dict(
 )
 # These keys make a node independent of how full the machine's disk is.
 NO_DISK_LIMITS = dict(cleanFileForciblyEnable=False, diskSpaceWarningLevelRatio=100)
+# With these keys, a small segment expires when it is sealed, and is then deleted at any hour.
+EXPIRING = dict(
+    mappedFileSizeCommitLog=1 << 20,
+    fileReservedTime=0,
+    deleteWhen=";".join(map(str, range(24))),
+    diskSpaceWarningLevelRatio=100,
+)
 ROOT_USER = admin.User("root", "planted-password-of-root")
 
 

@@ -53,6 +53,7 @@
             <configuration>
               <excludes>
                 <exclude>**/KeepUp.java</exclude>
+                <exclude>**/Reads.java</exclude>
                 <exclude>**/Secure.java</exclude>
                 <exclude>**/Speed.java</exclude>
               </excludes>

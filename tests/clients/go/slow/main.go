@@ -1,5 +1,6 @@
 // A push consumer with default settings that prints each body as JSON until its input closes. The
-// body "slow" takes 30 s. The arguments are a name server and a topic.
+// body "slow" takes 30 s. The arguments are the name servers, a topic, a group, the kind
+// "push", "orderly" or "broadcasting", and the tags.
 package main
 
 import (
@@ -8,6 +9,7 @@ import (
 	"io"
 	"log"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/apache/rocketmq-client-go/v2"
@@ -18,9 +20,18 @@ import (
 
 func main() {
 	rlog.SetLogLevel("warn")
-	c, err := rocketmq.NewPushConsumer(consumer.WithNameServer(os.Args[1:2]), consumer.WithGroupName("filters"))
+	options := []consumer.Option{
+		consumer.WithNameServer(strings.Split(os.Args[1], ";")), consumer.WithGroupName(os.Args[3])}
+	switch os.Args[4] {
+	case "orderly":
+		options = append(options, consumer.WithConsumerOrder(true))
+	case "broadcasting":
+		options = append(options, consumer.WithConsumerModel(consumer.BroadCasting))
+	}
+	c, err := rocketmq.NewPushConsumer(options...)
 	must(err)
-	must(c.Subscribe(os.Args[2], consumer.MessageSelector{}, func(_ context.Context, all ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
+	tags := consumer.MessageSelector{Type: consumer.TAG, Expression: os.Args[5]}
+	must(c.Subscribe(os.Args[2], tags, func(_ context.Context, all ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
 		for _, m := range all {
 			if string(m.Body) == "slow" {
 				time.Sleep(30 * time.Second)
