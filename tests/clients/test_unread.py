@@ -149,7 +149,7 @@ class Site:
             return matches(text, r'\nquorumlog_limit_used\{[^}]*"maxLongPollBytes"[^}]*\} [1-9]')
 
         patiently(polls)
-        # The first poll can be that of the retry topic. No client commits within this time.
+        # The first poll can be that of the retry topic. A client's timer commits only later.
         time.sleep(2)
         return consumer
 
