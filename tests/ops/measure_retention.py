@@ -57,7 +57,7 @@ def test_delay(offset, groups):
         for step in zip(*(requests(name, offset) for name in names)):
             admin.pipeline(node.address, step)
     for hours in [72, 0, 72, 0]:
-        quorumlog(f"config set fileReservedTime={hours} --broker {node.address}")
+        quorumlog(f"config set fileReservedTime={hours} --yes --broker {node.address}")
         time.sleep(2)
         cpu = node.cpu_seconds()
         latencies = latencies_ms(node.address)
