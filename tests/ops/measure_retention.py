@@ -19,7 +19,7 @@ from harness.processes import quorumlog
 
 NAMES = [f"name-{number}" for number in range(10_000)]
 QUEUES = range(4)
-SECONDS = 10
+SECONDS = 6
 
 
 def latencies_ms(address):
@@ -61,7 +61,7 @@ def test_delay(offset, groups):
         time.sleep(2)
         cpu = node.cpu_seconds()
         latencies = latencies_ms(node.address)
-        cuts = statistics.quantiles(latencies, n=1000)
+        cuts = statistics.quantiles(latencies, n=1000, method="inclusive")
         print(
             f"{'nothing' if hours else 'segments'} due: {len(latencies)} sends, "
             f"p50 {cuts[499]:.1f}, p99 {cuts[989]:.1f}, p99.9 {cuts[998]:.1f}, "
