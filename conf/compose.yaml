@@ -12,10 +12,14 @@ x-environment: &environment
   QUORUMLOG_ENABLE_DLEGER_COMMIT_LOG: "true"
   QUORUMLOG_DLEGER_GROUP: broker-a
   QUORUMLOG_DLEGER_PEERS: n0-n0:40911;n1-n1:40911;n2-n2:40911
-  # For clients on other machines, set HOST_IP to an address of this machine.
+  # For clients on other machines, set HOST_IP to an address of this machine, and list their
+  # addresses or networks in CLIENT_WHITELIST.
+  QUORUMLOG_CLIENT_WHITELIST: 172.29.109.0/24;${CLIENT_WHITELIST:-}
   QUORUMLOG_BROKER_GROUP_ADDRESS: ${HOST_IP:-127.0.0.1}:10911
   QUORUMLOG_PROXY_PROTOCOL_FROM: 172.29.109.2
   QUORUMLOG_METRICS_PROM_EXPORTER_PORT: "5557"
+  # A proxy can make every client look local, so commands in a container prove the cluster secret.
+  QUORUMLOG_LOCAL_ADMIN_ENABLED: "false"
   QUORUMLOG_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
 
 x-node: &node

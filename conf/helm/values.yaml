@@ -30,6 +30,7 @@ groups:
 recovery: ""
 
 # Keys of docs/reference/configuration.md for all nodes, such as `fileReservedTime: 168`.
+# Without security.enabled, `clientWhitelist` is required: the networks that may send and read.
 config: {}
 
 security:
@@ -38,7 +39,7 @@ security:
   # Enforces TLS, authentication and authorization. The Secret then also needs the keys server.pem,
   # server.key, admin.json, ca.pem and client.conf.
   enabled: false
-  # Allows `external` without `enabled`. Everyone who reaches the address can then send and read.
+  # Allows `external` without `enabled`. A load balancer can hide the clients from clientWhitelist.
   allowInsecureExternal: false
 
 monitoring:

@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorumlog_client::status::{self, Expected, GroupReport, Probe};
-use quorumlog_client::tls::{self, SecureNet, TlsError};
+use quorumlog_client::tls::{self, ClusterSecret, SecureNet, TlsError};
 use quorumlog_client::{ClientError, Connection, Connector, split_addresses};
-use quorumlog_config::{ClientConfig, ClientTlsConfig, Config, TlsMode};
+use quorumlog_config::{ClientConfig, ClientTlsConfig, Config, SecretConfig, TlsMode, Variables};
 use quorumlog_protocol::access::{Credentials, Secret};
 use quorumlog_runtime::env::{Env, Net};
 use tokio_rustls::TlsConnector;
@@ -33,6 +33,8 @@ static IDENTITY: OnceLock<Identity> = OnceLock::new();
 pub(super) struct Identity {
     pub credentials: Option<Credentials>,
     pub tls: Option<TlsConnector>,
+    /// The proof of admin rights in a container whose node gives local addresses none.
+    pub secret: Option<ClusterSecret>,
     /// The client configuration file, if there is one.
     pub file: Option<PathBuf>,
     /// The `namesrvAddr` in that file.
@@ -72,8 +74,16 @@ impl Identity {
         };
         let tls = config.tls.as_ref().map(tls::connector).transpose();
         let tls = tls.map_err(CliError::of)?;
+        // The TLS settings of a client file take precedence, because they verify the server.
+        let secret = SecretConfig::of_local_admin(&Variables::of_process());
+        let secret = secret.filter(|_| tls.is_none()).and_then(|secret| {
+            let report =
+                |error: &TlsError| warn(&format!("continuing without admin rights: {error}"));
+            ClusterSecret::load(&secret).inspect_err(report).ok()
+        });
         Ok(Identity {
             credentials,
+            secret,
             tls,
             file,
             name_servers: config.name_servers,
@@ -95,7 +105,11 @@ impl Identity {
 
     /// Returns a connector with this identity.
     pub fn connector(&self, timeout: Duration) -> Connector {
-        Connector::new(self.net(), timeout).with_credentials(self.credentials.clone())
+        let net = match &self.secret {
+            Some(secret) => SecureNet::of_admin(Env::real().net, secret.clone()),
+            None => self.net(),
+        };
+        Connector::new(net, timeout).with_credentials(self.credentials.clone())
     }
 
     /// Returns the network of a command that runs on a node's machine. The cluster secret replaces

@@ -15,7 +15,8 @@ use super::{CliError, CliResult, runtime, serve};
 #[derive(clap::Args, Debug)]
 pub(super) struct NamesrvArgs {
     /// A RocketMQ namesrv.conf. The supported keys include listenPort (default 9876), bindAddress,
-    /// adminWhitelist, peerWhitelist, clusterSecretFile and the tls.* keys
+    /// clientWhitelist, adminWhitelist, peerWhitelist, clusterSecretFile and the tls.* keys.
+    /// Without a file, the name server serves only this machine
     #[arg(
         short = 'c',
         long = "config",
@@ -32,6 +33,9 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     super::logging::start(&Default::default(), false)?;
     let config = NameServerConfig::load(args.config.as_deref());
     let mut config = config.map_err(CliError::of)?;
+    if let Some(notice) = config.reach.notice() {
+        tracing::info!("{notice}");
+    }
     serve::raise_descriptor_limit();
     listener::fit_to_machine(&mut config.limits);
     for warning in &config.warnings {

@@ -114,6 +114,10 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
     if let Some(names) = Variables::of_process().names() {
         tracing::info!("environment variables override the configuration file: {names}");
     }
+    config.reach.check().map_err(CliError::of)?;
+    if let Some(notice) = config.reach.notice() {
+        tracing::info!("{notice}");
+    }
     make_private(&config.dir);
     raise_descriptor_limit();
     fit_to_machine(&mut config.limits);

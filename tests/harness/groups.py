@@ -18,6 +18,8 @@ BEHIND_HAPROXY = dict(
 )
 # These keys make a node independent of how full the machine's disk is.
 NO_DISK_LIMITS = dict(cleanFileForciblyEnable=False, diskSpaceWarningLevelRatio=100)
+# The servers of a test serve its clients in any private network.
+SERVES_ALL = dict(clientWhitelist="0.0.0.0/0;::/0")
 ROOT_USER = admin.User("root", "planted-password-of-root")
 
 
@@ -239,6 +241,7 @@ class Groups:
     """
 
     start_seconds = PATIENCE
+    common_keys = SERVES_ALL
 
     def __init__(self, binary, out, overrides=(), nice=-10):
         self.binary = binary
@@ -277,7 +280,7 @@ class Groups:
                 brokerIP1=machine.ip,
                 storePathRootDir=self.out / "store" / name / node.name,
             )
-            own |= self.machine_keys(machine) | mode(name, machines, number)
+            own |= self.common_keys | self.machine_keys(machine) | mode(name, machines, number)
             node.configure(**own | keys | self.overrides)
             nodes.append(node)
         self.nodes += nodes
@@ -293,7 +296,7 @@ class Groups:
         """Starts a standalone name server, and returns a `Server` with an `address`."""
         machine = machine or Loopback()
         file = self.out / f"namesrv-{machine.ip}-{machine.ports.names}.conf"
-        write_config(file, dict(listenPort=machine.ports.names) | keys)
+        write_config(file, dict(listenPort=machine.ports.names) | self.common_keys | keys)
         return self.listener("namesrv", file, machine, machine.ports.names)
 
     def listener(self, role, file, machine, port):

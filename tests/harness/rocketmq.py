@@ -83,6 +83,7 @@ class RocketMq(Groups):
     """
 
     start_seconds = START_SECONDS
+    common_keys = {}
 
     def __init__(self, out, jvm=(*builds.QUICK_JVM, "-Xmx{heap}"), version=CURRENT):
         super().__init__(None, out, nice=None)

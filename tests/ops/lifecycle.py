@@ -62,6 +62,17 @@ class Platform:
     def a_client_of_the_group_address_is_no_admin(self):
         wait_for_text(lambda: self.client("topic create other", status=None), "adminWhitelist")
 
+    def a_proxy_beside_a_node_is_no_admin(self):
+        for node in self.nodes:
+            for address in ["127.0.0.1:10911", f"{node.ip}:10911"]:
+                with node.machine.entered():
+                    error = admin.error_of(admin.create_topic, address, "other", 1)
+                matches(error, "code 16: .*adminWhitelist")
+
+    def a_command_in_a_container_administers_every_node(self):
+        for node in self.nodes:
+            self.nodes[0].quorumlog(f"topic create at-{node.name} --broker {node.name}:10911")
+
     def the_leader_vanishes_and_returns_under_a_new_address(self):
         number = int(self.wait_for_status(0, r'"leader": ?"n(\d)"', "--json")[1])
         self.nodes[number].vanish()
@@ -96,6 +107,8 @@ class Platform:
     def exercise(self):
         self.the_group_forms_when_its_names_resolve_late()
         self.a_client_of_the_group_address_is_no_admin()
+        self.a_proxy_beside_a_node_is_no_admin()
+        self.a_command_in_a_container_administers_every_node()
         self.the_leader_vanishes_and_returns_under_a_new_address()
         self.without_a_majority_a_send_is_refused_with_the_reason()
         self.each_node_returns_under_the_former_address_of_another()

@@ -12,6 +12,7 @@ from ops.lifecycle import Platform
 
 SERVICES = yaml.safe_load((ROOT / "conf/compose.yaml").read_text())["services"]
 BALANCER = SERVICES["haproxy"]["networks"]["default"]["ipv4_address"]
+DOT_ENV = dict(HOST_IP=BALANCER)
 
 
 class Compose(Platform):
@@ -24,7 +25,7 @@ class Compose(Platform):
     def describe(self, number, _ip):
         service = SERVICES[self.host_name(number)]
         variables = {
-            name: re.sub(r"\$\{HOST_IP.*?}", BALANCER, value)
+            name: re.sub(r"\$\{(\w+).*?}", lambda found: DOT_ENV.get(found[1], ""), value)
             for name, value in service["environment"].items()
         }
         return (

@@ -77,6 +77,8 @@ brokerName: {{ .group.name | quote }}
 dLegerGroup: {{ .group.name | quote }}
 dLegerPeers: {{ .group.peers }}
 witness: {{ eq .role "witness" }}
+# A sidecar proxy makes every client look local. Commands prove the cluster secret, or log in.
+localAdminEnabled: false
 {{- if .root.Values.security.enabled }}
 securityDir: /run/secrets/quorumlog
 # A certificate cannot list the IP addresses of future pods.
@@ -115,6 +117,12 @@ namesrvAddr: {{ concat (index $groups 0).dataHosts (index $groups 1).dataHosts |
     {{- end }}
     {{- $_ := set $keys $name $value }}
   {{- end }}
+{{- end }}
+{{- $hasLogins := dig "AUTHENTICATIONENABLED" .root.Values.security.enabled $keys | toString | lower }}
+{{- if not (or (eq $hasLogins "true") (get $keys "CLIENTWHITELIST")) }}
+  {{- fail (print "Nothing states who may send and read messages. Set config.clientWhitelist to the "
+    "network of your applications' pods, such as 10.244.0.0/16, or to 0.0.0.0/0;::/0 for everybody. "
+    "To require logins instead, set security.enabled (docs/guides/kubernetes.md)") }}
 {{- end }}
 {{- $resources := (get .root.Values .role).resources | default dict }}
 {{- $hasSize := or (hasKey $keys "MACHINEMEMORYBYTES") (dig "limits" "memory" "" $resources) }}

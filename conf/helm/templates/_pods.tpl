@@ -42,13 +42,26 @@ external address and the backups of the original.
 {{- end }}
 {{- end }}
 
-{{/* With security.enabled: the volume with the login, for a pod that is not a node. */}}
+{{/* The variables of a pod that is not a node. Without a login, it proves the cluster secret. */}}
+{{- define "quorumlog.toolVariables" -}}
+{{ include "quorumlog.commonVariables" . }}
+{{- if not .Values.security.enabled }}
+- {name: QUORUMLOG_LOCALADMINENABLED, value: "false"}
+- {name: QUORUMLOG_CLUSTERSECRETFILE, value: /run/secrets/quorumlog/cluster.secret}
+{{- end }}
+{{- end }}
+
+{{/* The volume with the login or the cluster secret, for a pod that is not a node. */}}
 {{- define "quorumlog.loginVolume" -}}
 - name: secret
   secret:
     secretName: {{ .Values.security.secretName | quote }}
     defaultMode: 288 # 0440
+    {{- if .Values.security.enabled }}
     items: [{key: client.conf, path: client.conf}, {key: ca.pem, path: ca.pem}]
+    {{- else }}
+    items: [{key: cluster.secret, path: cluster.secret}]
+    {{- end }}
 {{- end }}
 
 {{/* The arguments of `quorumlog guard`. Arguments: root, group. */}}

@@ -50,18 +50,14 @@ spec:
                 - --keep={{ $backup.keep }}
                 - --broker={{ $source }}.{{ include "quorumlog.domain" $ }}:10911
               resources: {{- toYaml $backup.resources | nindent 16 }}
-              env: {{- include "quorumlog.commonVariables" $ | nindent 16 }}
+              env: {{- include "quorumlog.toolVariables" $ | nindent 16 }}
               volumeMounts:
                 - {name: data, mountPath: /var/lib/quorumlog, readOnly: true}
                 - {name: backup, mountPath: /backup}
-                {{- if $.Values.security.enabled }}
                 - {name: secret, mountPath: /run/secrets/quorumlog, readOnly: true}
-                {{- end }}
           volumes:
             - {name: data, persistentVolumeClaim: {claimName: data-{{ $source }}}}
             - {name: backup, persistentVolumeClaim: {claimName: {{ quote $backup.claimName }}}}
-            {{- if $.Values.security.enabled }}
             {{- include "quorumlog.loginVolume" $ | nindent 12 }}
-            {{- end }}
 {{- end }}
 {{- end }}

@@ -66,11 +66,9 @@ spec:
             periodSeconds: 1
             failureThreshold: 1
           resources: {{- toYaml $.Values.guard.resources | nindent 12 }}
-          env: {{- include "quorumlog.commonVariables" $ | nindent 12 }}
-      {{- if $.Values.security.enabled }}
+          env: {{- include "quorumlog.toolVariables" $ | nindent 12 }}
           volumeMounts: [{name: secret, mountPath: /run/secrets/quorumlog, readOnly: true}]
       volumes: {{- include "quorumlog.loginVolume" $ | nindent 8 }}
-      {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -125,12 +125,17 @@ fn admit<R: Send + 'static, T: Send + 'static>(
     (admitted.boxed(), rejection.boxed())
 }
 
+/// Returns the peer addresses in the stored membership.
+pub(super) fn member_addresses(raft: &RaftNode) -> Vec<String> {
+    let metrics = raft.server_metrics();
+    let stored = metrics.borrow_watched().membership_config.clone();
+    let members = stored.membership().nodes();
+    members.map(|(_, peer)| peer.address.clone()).collect()
+}
+
 impl Inbound for RaftInbound {
     fn member_addresses(&self) -> Vec<String> {
-        let metrics = self.raft.server_metrics();
-        let stored = metrics.borrow_watched().membership_config.clone();
-        let members = stored.membership().nodes();
-        members.map(|(_, peer)| peer.address.clone()).collect()
+        member_addresses(&self.raft)
     }
 
     fn vote(&self, request: VoteRequest) -> Response<VoteResponse> {

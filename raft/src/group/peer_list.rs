@@ -13,11 +13,13 @@
 //! 4. All nodes omit the old node, and reject its connections from then on.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::Group;
+use super::inbound::member_addresses;
 use super::voters::VOTERS_MIN;
 use crate::types::{NodeId, NodeName};
 
@@ -89,7 +91,16 @@ impl Group {
 
     /// Replaces the whitelist of the peer port, for new connections.
     pub fn set_peer_whitelist(&self, networks: Vec<IpNet>) {
-        *self.inner.links.whitelist().write() = networks;
+        self.inner.links.filter().set_whitelist(networks);
+    }
+
+    /// Returns whether the peer port knows a member at the canonical address `ip`. A miss can wait
+    /// for DNS, for a few seconds.
+    pub async fn has_member_at(&self, ip: IpAddr) -> bool {
+        let links = &self.inner.links;
+        let mut members = member_addresses(&self.inner.raft);
+        members.extend(links.all().values().map(|link| link.address()));
+        links.filter().finds_member(ip, &members).await
     }
 }
 

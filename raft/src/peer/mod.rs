@@ -11,6 +11,7 @@
 //! - `roll_call`: the query for the identity of the node at an address.
 //! - `fencing_call`: the call that stops a node of an earlier generation.
 
+mod address_filter;
 mod client;
 mod fencing_call;
 mod roll_call;

@@ -97,7 +97,8 @@ impl fmt::Display for Owner {
 pub enum Principal {
     /// A client without admin rights. Holds the address that `adminWhitelist` does not cover.
     Anonymous(IpAddr),
-    /// A client on the node's own machine or in `adminWhitelist`.
+    /// A client on the node's own machine or in `adminWhitelist`, or a command that has proved the
+    /// cluster secret to get admin rights.
     Admin,
     /// Another node of the group on its own behalf, or a client that has proved the cluster secret.
     Node,

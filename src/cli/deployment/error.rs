@@ -39,6 +39,13 @@ pub(super) enum FolderError {
          set storePathRootDir"
     )]
     DataDir,
+    #[error(
+        "the nodes have no logins, so they need a list of the machines that may send and read \
+         messages. Pass --set clientWhitelist=LIST to `init`, or add `clientWhitelist: LIST` to \
+         `keys` in cluster.yaml. A LIST is like 10.0.0.0/24;10.1.0.7, and 0.0.0.0/0;::/0 means \
+         every machine"
+    )]
+    NoClients,
     #[error("probes and metrics need the HTTP port. Add --set metricsExporterType=PROM")]
     NoHttpPort,
     #[error("keepalived needs {0}. Change that, or use a load balancer and --external-balancer")]

@@ -200,6 +200,7 @@ fn validate(draft: Draft, id: &str, host: &str) -> Result<Node, FolderError> {
     if config.role == Some(BrokerRole::Learner) {
         return Err(FolderError::Learner(draft.origin));
     }
+    config.reach.check().map_err(|_| FolderError::NoClients)?;
     if config.dir != Path::new(DATA_DIR) {
         return Err(FolderError::DataDir);
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorumlog_client::tls::Acceptor;
-use quorumlog_config::{BrokerRole, Config, Copies, Inspection, Variables};
+use quorumlog_config::{BrokerRole, Config, ConfigErrors, Copies, Inspection, Variables};
 use quorumlog_raft::log::identity_of;
 use serde::Serialize;
 use serde_json::json;
@@ -48,13 +48,24 @@ struct CheckOutput {
 fn check(file: &Path, format: Format) -> Result<(), CliError> {
     // The node's identity is irrelevant here, and the file may be intended for another machine.
     let owner_of = |dir: &Path| identity_of(dir).map_or(Some(1), |identity| Some(identity.node));
-    let loaded = Config::load(file, "", &Inspection(owner_of));
+    let loaded = Config::load(file, "", &Inspection(owner_of)).and_then(|config| {
+        let checked = config.reach.check();
+        checked
+            .map(|()| config)
+            .map_err(|error| ConfigErrors(vec![error]))
+    });
     if let (Err(errors), true) = (&loaded, format.json) {
         let errors: Vec<_> = errors.0.iter().map(ToString::to_string).collect();
         format.print(&json!({"valid": false, "errors": errors}), "")?;
     }
     let config = loaded.map_err(CliError::of)?;
     let mut rows = explain(&config);
+    rows.extend(
+        config
+            .reach
+            .notice()
+            .map(|notice| row("other machines", notice)),
+    );
     if let Some(cost) = RouteCost::of(&config) {
         rows.extend([
             row("routes", cost.kind),

@@ -126,6 +126,7 @@ pub(crate) fn examine(file: &Path) -> Examined {
             .iter()
             .map(|warning| Level::Warn.finding("configuration", warning, "")),
     );
+    findings.extend(security::reach(&config, live.and_then(GroupReport::own)));
     findings.extend(security::findings(&config));
     findings.extend(public_secrets(&config, file));
     findings.extend(uncertified_addresses(&config));

@@ -81,6 +81,7 @@ impl Config {
         let auth = &self.security.auth;
         values(&[
             ("namesrvAddr", &sorted(&self.name_servers, ";")),
+            ("clientWhitelist", &sorted(&self.access.clients, ";")),
             ("adminWhitelist", &sorted(&self.access.admins, ";")),
             ("peerWhitelist", &sorted(&self.access.peers, ";")),
             ("proxyProtocolFrom", &sorted(&self.access.proxies, ";")),

@@ -140,13 +140,15 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("brokerName", Members, NAME, Derived("`dLegerGroup`, else `broker-a`"),
             "The name of the broker group, the same on all nodes. It must not contain `-front-`."),
         key("brokerIP1", Local, Text("IP address or host name"),
-            Derived("a specific `bindAddress`, else the machine's first address"),
+            Derived("a specific address at which the node listens, else the machine's first address"),
             "The address of this node that clients receive in routes."),
     ]),
     ("Network", &[
-        key("bindAddress", Local, Text("IP address"), Fixed("0.0.0.0"),
-            "The local address of the client, name server and peer ports. The default means all \
-             IPv4 and IPv6 addresses."),
+        key("bindAddress", Local, Text("IP address"),
+            Derived("loopback if no key [concerns another \
+                     machine](../guides/deployment.md#access-control), else `0.0.0.0`"),
+            "The local address of the client, name server and peer ports. `0.0.0.0` means all IPv4 \
+             and IPv6 addresses."),
         key("listenPort", Local, PORT, Fixed("10911"), "The client port."),
         key("brokerGroupAddress", Site, Text("`host:port`"), Unset,
             "The address of keepalived or of a TCP load balancer. Routes then contain only \
@@ -169,6 +171,9 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("grpcRouteToAccessPoint", Site, Flag, Fixed("false"),
             "gRPC [routes](grpc.md#routes) contain the address that the client has used, instead \
              of the nodes' addresses. Set it behind NAT."),
+        key("grpcSharedNamespaces", DataNodes, Text("names, separated by `,`"), Unset,
+            "The [namespaces](grpc.md#namespaces) that gRPC clients may use. They all share this \
+             cluster's topics and groups."),
         key("enableTopicMessageTypeCheck", DataNodes, Flag, Fixed("true"),
             "Rejects a gRPC message whose type differs from the topic's `message.type`."),
         key("maxDelayTimeMills", DataNodes, number("ms", 1, 31_536_000_000), Fixed("86400000"),
@@ -178,6 +183,12 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("namesrvListenPort", Local, number("port", 0, 65_535), Fixed("9876"),
             "The port of the built-in name server. 0 disables it. With `namesrvAddr`, it is \
              disabled unless this key or `asyncLearner` is set."),
+        key("clientWhitelist", Site, NETWORKS, Unset,
+            "Other machines that [are served](../guides/deployment.md#access-control). A node \
+             without logins needs the key to listen beyond loopback. `0.0.0.0/0;::/0` means all."),
+        key("localAdminEnabled", Local, Flag, Fixed("true"),
+            "Gives admin rights to connections from the node's own machine. Set it to `false` \
+             [beside a proxy](../guides/containers.md#admin-rights)."),
         key("adminWhitelist", Site, NETWORKS, Unset,
             "Other machines that may send [restricted \
              requests](../guides/deployment.md#access-control) and connect to the peer port."),
@@ -371,7 +382,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "`DISABLE` closes the whole [HTTP port](../guides/monitoring.md#http-endpoints). \
              `OTLP_GRPC` and `LOG` are treated as `PROM`."),
         key("metricsPromExporterHost", Local, Text("IP address or host name"), Fixed("127.0.0.1"),
-            "The local address of the HTTP port. Use `0.0.0.0` to allow other machines."),
+            "The local address of the HTTP port. With `0.0.0.0`, every machine can read the probes \
+             and `/metrics`, unless they need a login. The web page follows `clientWhitelist`."),
         key("metricsPromExporterPort", Local, number("port", 0, 65_535),
             Derived("the first free port from 5557 to 5576"),
             "The HTTP port. A configured port must be free. Without the key, a node runs without \

@@ -45,6 +45,7 @@ pub use kinds::{TimerConfig, TransactionConfig};
 pub use limits::LimitsConfig;
 pub use name_server::NameServerConfig;
 pub use network::grpc::GrpcConfig;
+pub use network::reach::{CLIENT_CHOICES, Reach, is_loopback};
 pub use network::security::{
     AuthConfig, ClientConfig, SecretConfig, SecurityConfig, password_files,
 };

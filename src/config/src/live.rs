@@ -214,6 +214,10 @@ impl Config {
             ("writeFronts", &self.write_fronts),
             ("writeFrontPort", &self.front_port),
             ("vipChannelEnabled", &self.vip_channel),
+            (
+                "grpcSharedNamespaces",
+                &joined(&self.grpc.shared_namespaces, ","),
+            ),
             ("grpcServerPort", &self.grpc.port),
             ("grpcRouteToAccessPoint", &self.grpc.routes_to_access_point),
             (
@@ -224,6 +228,8 @@ impl Config {
             ("namesrvListenPort", &self.namesrv_port),
             ("namesrvAddr", &self.name_servers.join(";")),
             ("bindAddress", &self.bind_address),
+            ("clientWhitelist", &joined(&self.access.clients, ";")),
+            ("localAdminEnabled", &self.access.is_local_admin),
             ("adminWhitelist", &joined(&self.access.admins, ";")),
             ("peerWhitelist", &joined(&self.access.peers, ";")),
             ("proxyProtocolFrom", &joined(&self.access.proxies, ";")),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::checks::{check_probes, check_raft_timeouts, check_witness, with_front_port};
 use super::controller::LocalMachine;
 use super::limits::LimitsConfig;
+use super::network::reach::Reach;
 use super::network::{self, grpc, security, security_dir};
 use super::node::Config;
 use super::pair::BrokerRole;
@@ -89,7 +90,9 @@ impl Config {
         security_dir::imply_encryption(&mut source);
         security_dir::imply_users(&mut source)?;
         let broker_name = source.broker_name()?;
-        let bind_address = network::bind_address(&source)?;
+        let security = security::read(&source, &mut warnings)?;
+        let reach = Reach::read(&source, &security)?;
+        let bind_address = reach.bind_address(&source)?;
         let (broker_host, broker_ip) = network::broker_host(&source, bind_address, &mut warnings)?;
         let replication =
             Replication::read(&source, &broker_name, &broker_host, machine, &mut warnings)?;
@@ -107,11 +110,12 @@ impl Config {
             broker_host,
             broker_ip,
             bind_address,
+            reach,
             listen_port: source.number("listenPort")?,
             front_port: 0,
             vip_channel: source.flag("vipChannelEnabled")?,
             grpc: grpc::read(&source)?,
-            access: network::access(&source)?,
+            access: network::access(&source, &security)?,
             permission: source.number("brokerPermission")?,
             namesrv_port: if name_servers.is_empty()
                 || is_remote
@@ -166,7 +170,7 @@ impl Config {
             timers: kinds::timers(&source)?,
             retention: retention::read(&source)?,
             request_mode: kinds::request_mode(&source)?,
-            security: security::read(&source, &mut warnings)?,
+            security,
             limits: LimitsConfig::read(&source)?,
             durability_settings: durability_settings::values(&source),
             file_and_owner: "the configuration".to_string(),

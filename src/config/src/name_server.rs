@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use super::limits::LimitsConfig;
+use super::network::reach::Reach;
 use super::network::security::{self, SecurityConfig};
 use super::network::{self, Access, security_dir};
 use super::properties::variables::Variables;
@@ -15,7 +16,9 @@ use super::{paths, typos};
 pub struct NameServerConfig {
     /// The listen address (`bindAddress`, `listenPort`).
     pub address: SocketAddr,
-    /// The source addresses that have admin, peer or proxy rights.
+    /// The operator's decision about other machines. It is never [`Reach::Undecided`].
+    pub reach: Reach,
+    /// The rights of source addresses.
     pub access: Access,
     /// The cluster secret and TLS. A standalone name server has no users.
     pub security: SecurityConfig,
@@ -30,7 +33,9 @@ impl NameServerConfig {
     pub(super) const KEYS: &'static [&'static str] = &[
         "listenPort",
         "bindAddress",
+        "clientWhitelist",
         "adminWhitelist",
+        "localAdminEnabled",
         "peerWhitelist",
         "proxyProtocolFrom",
         "securityDir",
@@ -89,17 +94,21 @@ impl NameServerConfig {
             Some(_) => source.number("listenPort")?,
             None => DEFAULT_PORT,
         };
-        let address = SocketAddr::new(network::bind_address(&source)?, port);
         let security = security::read(&source, &mut warnings)?;
-        if !address.ip().is_loopback() && !security.requires_client_certificates() {
+        let reach = Reach::read(&source, &security)?;
+        reach.check()?;
+        let address = SocketAddr::new(reach.bind_address(&source)?, port);
+        let access = network::access(&source, &security)?;
+        if !address.ip().is_loopback() && access.is_open() {
             let text = "every machine that reaches this name server can list topics and brokers. \
-                        Require client certificates, or restrict bindAddress \
+                        Require client certificates, or restrict clientWhitelist \
                         (docs/guides/security.md)";
             warnings.push(text.to_string());
         }
         Ok(NameServerConfig {
             address,
-            access: network::access(&source)?,
+            reach,
+            access,
             security,
             limits: LimitsConfig::read(&source)?,
             warnings,

@@ -1,6 +1,7 @@
 //! Network settings: the node's addresses and the trusted source addresses.
 
 pub(super) mod grpc;
+pub(super) mod reach;
 pub(super) mod security;
 pub mod security_dir;
 pub(super) mod tls;
@@ -10,13 +11,21 @@ use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 use ipnet::IpNet;
 use quorumlog_runtime::env::real::source_towards;
 
+use self::security::SecurityConfig;
 use super::durability_settings::Shape;
 use super::group::check_address;
 use super::read::{ConfigError, Source};
 
-/// The source addresses that have more rights than an ordinary client.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The rights of source addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
+    /// The networks that are served, in addition to this machine, the members, `admins` and `peers`
+    /// (`clientWhitelist`).
+    pub clients: Vec<IpNet>,
+    /// Whether clients need a login or a certificate. An empty `clients` then means every address.
+    pub has_logins: bool,
+    /// Whether the addresses of this machine have admin rights (`localAdminEnabled`).
+    pub is_local_admin: bool,
     /// The networks that may send restricted admin requests, in addition to this machine
     /// (`adminWhitelist`).
     pub admins: Vec<IpNet>,
@@ -27,12 +36,43 @@ pub struct Access {
     pub proxies: Vec<IpNet>,
 }
 
+impl Default for Access {
+    /// Returns the rights without any key: this machine has all, and other machines have none.
+    fn default() -> Access {
+        Access {
+            clients: Vec::new(),
+            has_logins: false,
+            is_local_admin: true,
+            admins: Vec::new(),
+            peers: Vec::new(),
+            proxies: Vec::new(),
+        }
+    }
+}
+
+fn is_local(ip: IpAddr) -> bool {
+    ip.is_loopback() || source_towards(ip) == Some(ip)
+}
+
 impl Access {
-    /// Returns whether `ip` belongs to this machine or is in `adminWhitelist`.
+    /// Returns whether a client at `ip` is served, even if it is not a member of the group.
+    pub fn serves(&self, ip: IpAddr) -> bool {
+        let mut listed = self.clients.iter().chain(&self.admins).chain(&self.peers);
+        (self.has_logins && self.clients.is_empty())
+            || listed.any(|net| net.contains(&ip))
+            || is_local(ip)
+    }
+
+    /// Returns whether every machine is served without a login.
+    pub(crate) fn is_open(&self) -> bool {
+        let mut listed = self.clients.iter().chain(&self.admins).chain(&self.peers);
+        !self.has_logins && listed.any(|net| net.prefix_len() == 0)
+    }
+
+    /// Returns whether `ip` is in `adminWhitelist`, or has admin rights as an address of this
+    /// machine.
     pub fn is_admin(&self, ip: IpAddr) -> bool {
-        ip.is_loopback()
-            || self.admins.iter().any(|net| net.contains(&ip))
-            || source_towards(ip) == Some(ip)
+        self.admins.iter().any(|net| net.contains(&ip)) || (self.is_local_admin && is_local(ip))
     }
 
     /// Returns whether `ip` may act as a broker without the cluster secret.
@@ -51,8 +91,14 @@ impl Access {
     }
 }
 
-pub(super) fn access(source: &Source<'_>) -> Result<Access, ConfigError> {
+pub(super) fn access(
+    source: &Source<'_>,
+    security: &SecurityConfig,
+) -> Result<Access, ConfigError> {
     Ok(Access {
+        clients: networks(source, "clientWhitelist")?,
+        has_logins: security.has_logins(),
+        is_local_admin: source.flag("localAdminEnabled")?,
         admins: networks(source, "adminWhitelist")?,
         peers: networks(source, "peerWhitelist")?,
         proxies: networks(source, "proxyProtocolFrom")?,
@@ -108,13 +154,14 @@ pub(super) fn group_address(
     if source.boolean("writeFronts")? == Some(true) {
         warnings.push(source.warn("writeFronts", "has no effect with brokerGroupAddress"));
     }
-    let is_local = |ip: IpAddr| ip.is_loopback() || source_towards(ip) == Some(ip);
     let is_here = name == "localhost" || name.trim_matches(['[', ']']).parse().is_ok_and(is_local);
     // A node that listens at the group address itself, as with keepalived, has no load balancer.
     let listen_port: u16 = source.number("listenPort")?;
     let is_direct =
         bind_address(source)?.is_unspecified() && address.ends_with(&format!(":{listen_port}"));
-    if is_here && !is_direct && source.value("proxyProtocolFrom").is_none() {
+    let trusts_balancer =
+        source.value("proxyProtocolFrom").is_none() && source.flag("localAdminEnabled")?;
+    if is_here && !is_direct && trusts_balancer {
         let text = "is on this machine: make the load balancer send a PROXY header and set \
                     proxyProtocolFrom, or all its clients have admin rights";
         warnings.push(source.warn(KEY, text));
@@ -154,8 +201,8 @@ pub(super) fn address_check(
 }
 
 /// Reads `bindAddress`. The default is the unspecified address.
-pub(super) fn bind_address(source: &Source<'_>) -> Result<IpAddr, ConfigError> {
-    let value = source.text("bindAddress");
+fn bind_address(source: &Source<'_>) -> Result<IpAddr, ConfigError> {
+    let value = source.value("bindAddress").unwrap_or("0.0.0.0");
     let address = value.trim_matches(['[', ']']).parse::<IpAddr>();
     address.map(|ip| ip.to_canonical()).map_err(|_| {
         source.error(
@@ -257,6 +304,27 @@ mod tests {
         assert!(first_address().is_none_or(|own| access.is_admin(own.into())));
         let wrong = Config::parse("adminWhitelist=10.0.*.*", "b.conf").unwrap_err();
         assert!(wrong.problem.contains("10.0.*.* is neither"), "{wrong}");
+    }
+
+    #[test]
+    fn this_machine_and_all_three_whitelists_are_served() {
+        let text = "clientWhitelist=203.0.113.1\nadminWhitelist=203.0.113.2\n\
+                    peerWhitelist=203.0.113.3\nproxyProtocolFrom=203.0.113.4";
+        let access = Config::parse(text, "b.conf").unwrap().access;
+        let served = [1, 2, 3, 4].map(|last| access.serves([203, 0, 113, last].into()));
+        assert_eq!(served, [true, true, true, false]);
+        assert!(access.serves(Ipv4Addr::LOCALHOST.into()));
+        assert!(!access.is_peer([203, 0, 113, 1].into()));
+    }
+
+    #[test]
+    fn without_local_admin_rights_this_machine_is_an_ordinary_client() {
+        let text = "localAdminEnabled=false\nadminWhitelist=127.0.0.2";
+        let access = Config::parse(text, "b.conf").unwrap().access;
+        let local = Ipv4Addr::LOCALHOST.into();
+        assert!(access.serves(local) && !access.is_admin(local) && !access.is_peer(local));
+        assert!(first_address().is_none_or(|own| !access.is_admin(own.into())));
+        assert!(access.is_admin([127, 0, 0, 2].into()));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use super::group::{MainSite, MembershipConfig};
 use super::kinds::{TimerConfig, TransactionConfig};
 use super::limits::LimitsConfig;
 use super::network::grpc::GrpcConfig;
+use super::network::reach::{Reach, is_loopback};
 use super::network::security::SecurityConfig;
 use super::network::{Access, AddressCheck};
 use super::operations::{LoggingConfig, WebConfig};
@@ -35,6 +36,8 @@ pub struct Config {
     /// The local address of the client, name server and peer ports (`bindAddress`). The unspecified
     /// address means all IPv4 and IPv6 addresses.
     pub bind_address: IpAddr,
+    /// The operator's decision about other machines. Only a start needs one.
+    pub reach: Reach,
     /// The client port (`listenPort`).
     pub listen_port: u16,
     /// The port of this node's write front (`writeFrontPort`).
@@ -231,16 +234,12 @@ impl Config {
 
     /// Returns a warning for each port that other machines can use without authentication.
     pub fn exposures(&self) -> Vec<String> {
-        let is_exposed = |address: &str| {
-            let host = address.trim_matches(['[', ']']);
-            host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-        };
         let peer = self.peer_listen();
-        let peer_host = peer.rsplit_once(':').map_or("", |(host, _)| host);
         self.security.exposures(
+            &self.access,
             !self.bind_address.is_loopback(),
-            is_exposed(peer_host) && !peer.ends_with(":0"),
-            self.web.as_ref().is_some_and(|web| is_exposed(&web.host)),
+            !is_loopback(&peer) && !peer.ends_with(":0"),
+            self.web.as_ref().is_some_and(|web| !is_loopback(&web.host)),
         )
     }
 

@@ -207,8 +207,11 @@ mod tests {
     #[test]
     fn an_exposed_name_server_warns() {
         let warnings = |text| crate::NameServerConfig::parse(text, "f").unwrap().warnings;
-        assert!(warnings("").concat().contains("can list topics"));
-        assert_eq!(warnings("bindAddress=127.0.0.1"), [""; 0]);
+        let open = warnings("clientWhitelist=0.0.0.0/0");
+        assert!(open.concat().contains("can list topics"));
+        for text in ["", "bindAddress=127.0.0.1", "clientWhitelist=10.0.0.0/8"] {
+            assert_eq!(warnings(text), [""; 0]);
+        }
     }
 
     #[test]

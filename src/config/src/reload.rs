@@ -1,6 +1,7 @@
 //! The keys that a running node takes from its file again.
 
 use super::network::Access;
+use super::network::reach::Reach;
 use super::node::Config;
 
 /// A changed file cannot apply to the running node. The value names the keys.
@@ -16,7 +17,7 @@ impl Config {
 
     /// Returns the keys that a reload applies. The other keys take effect at the next start.
     pub fn reloaded_keys(&self) -> Vec<&'static str> {
-        let mut keys = vec!["adminWhitelist", "peerWhitelist"];
+        let mut keys = vec!["clientWhitelist", "adminWhitelist", "peerWhitelist"];
         keys.extend(self.is_dledger_voter().then_some("dLegerPeers"));
         keys.extend(self.reloads_name_servers().then_some("namesrvAddr"));
         keys
@@ -35,7 +36,8 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// Fails if the file describes another node, or peers that this mode cannot reload.
+    /// Fails if the file describes another node, peers that this mode cannot reload, or other
+    /// machines for a node that listens only on loopback.
     pub fn reloaded(&self, file: &Config) -> Result<Config, NeedsRestart> {
         let mut group = self.group.clone();
         if self.is_dledger_voter() != file.is_dledger_voter() {
@@ -52,6 +54,9 @@ impl Config {
                 "controllerAddr, or the peers of a remote replica",
             ));
         }
+        if self.reach == Reach::ThisMachine && file.reach != Reach::ThisMachine {
+            return Err(NeedsRestart("its ports from loopback to other addresses"));
+        }
         let name_servers = match self.reloads_name_servers() && file.reloads_name_servers() {
             true => file.name_servers.clone(),
             false => self.name_servers.clone(),
@@ -60,8 +65,10 @@ impl Config {
             name_servers,
             group,
             access: Access {
-                proxies: self.access.proxies.clone(),
-                ..file.access.clone()
+                clients: file.access.clients.clone(),
+                admins: file.access.admins.clone(),
+                peers: file.access.peers.clone(),
+                ..self.access.clone()
             },
             ..self.clone()
         })
@@ -75,17 +82,29 @@ mod tests {
     const VOTER: &str = include_str!("../../../conf/broker-n0.conf");
 
     fn with(lines: &str) -> Config {
-        Config::parse(&format!("{VOTER}\n{lines}"), "f").unwrap()
+        Config::parse(&format!("{VOTER}\nclientWhitelist=::9\n{lines}"), "f").unwrap()
     }
 
     #[test]
     fn a_reload_takes_only_the_peers_and_the_whitelists() {
-        let taken = "dLegerPeers=n0-a:1;n1-b:1;n3-d:1\nadminWhitelist=::2\npeerWhitelist=::3";
+        let taken = "dLegerPeers=n0-a:1;n1-b:1;n3-d:1\nadminWhitelist=::2\npeerWhitelist=::3\n\
+                     clientWhitelist=::5";
         let file = with(&format!(
             "{taken}\nproxyProtocolFrom=::4\nmaxMessageSize=9999"
         ));
         let reloaded = with("").reloaded(&file).unwrap();
         assert_eq!(reloaded.values(), with(taken).values());
+    }
+
+    #[test]
+    fn logins_that_await_a_restart_do_not_open_the_node() {
+        let reloaded = with("").reloaded(&with("securityDir=s\nclientWhitelist="));
+        assert!(!reloaded.unwrap().access.serves([203, 0, 113, 7].into()));
+    }
+
+    #[test]
+    fn a_node_on_loopback_needs_a_restart_to_serve_other_machines() {
+        assert!(with("clientWhitelist=").reloaded(&with("")).is_err());
     }
 
     #[test]

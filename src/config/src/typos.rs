@@ -16,7 +16,12 @@ const CRITICAL_SECTIONS: [&str; 6] = [
     "TLS",
 ];
 /// The critical keys of other sections, apart from the whitelists.
-const CRITICAL_KEYS: [&str; 3] = ["bindAddress", "proxyProtocolFrom", "storePathRootDir"];
+const CRITICAL_KEYS: [&str; 4] = [
+    "bindAddress",
+    "localAdminEnabled",
+    "proxyProtocolFrom",
+    "storePathRootDir",
+];
 /// The keys of RocketMQ 4.9 to 5.5 that resemble a critical key, and are not in the key table.
 const SIMILAR_ROCKETMQ_KEYS: [&str; 2] = ["jRaftElectionTimeoutMs", "tlsTestModeEnable"];
 

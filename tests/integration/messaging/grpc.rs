@@ -668,3 +668,46 @@ async fn a_lite_consumer_learns_that_lite_topics_are_missing() {
     let (status, _) = client.try_receive(&poll(GROUP, TOPIC)).await;
     assert!(status.message.contains("lite topics"), "{status:?}");
 }
+
+#[apply(simulated)]
+async fn a_namespace_is_refused_unless_it_is_listed_as_shared() {
+    let setup = Setup::single().with("grpcSharedNamespaces", "prod, blue");
+    let cluster = start(setup, 1).await;
+    let client = client(&cluster, 0).await;
+    let within = |namespace: &str, name: &str| {
+        Some(grpc::Resource {
+            resource_namespace: namespace.into(),
+            name: name.into(),
+        })
+    };
+    let sent_in = |namespace: &str| Message {
+        topic: within(namespace, TOPIC),
+        ..plain(namespace)
+    };
+    let poll_in = |namespace: &str| grpc::ReceiveMessageRequest {
+        group: within(namespace, GROUP),
+        ..poll(GROUP, TOPIC)
+    };
+    let route = grpc::QueryRouteRequest {
+        topic: within("test", TOPIC),
+        ..Default::default()
+    };
+    let batch = grpc::SendMessageRequest {
+        messages: vec![sent_in("prod"), sent_in("test")],
+    };
+    let by_header = client.clone().with("x-mq-namespace", "test");
+    for status in [
+        client.status("QueryRoute", &route).await,
+        client.status("SendMessage", &batch).await,
+        client.try_receive(&poll_in("test")).await.0,
+        by_header.try_send(&plain("header")).await.status.unwrap(),
+    ] {
+        assert_eq!(status.code(), Code::BadRequest);
+        assert!(
+            status.message.contains("grpcSharedNamespaces"),
+            "{status:?}"
+        );
+    }
+    client.send(&sent_in("prod")).await;
+    assert_eq!(ids(&client.receive(&poll_in("blue")).await), ["prod"]);
+}

@@ -24,10 +24,10 @@ async fn reports(cluster: &Cluster, state: State, text: &str) -> GroupReport {
 fn change(cluster: &Cluster, key: &str, value: &str) -> String {
     let dir = cluster.dir().display();
     let other = match key {
-        "brokerClusterName" | "brokerName" => "other",
+        "brokerClusterName" | "brokerName" | "grpcSharedNamespaces" => "other",
         "brokerGroupAddress" | "namesrvAddr" => "127.0.0.9:1",
         "brokerGroupAddressCheck" => &format!("connect\nbrokerGroupAddress={}", cluster.address(0)),
-        "adminWhitelist" | "peerWhitelist" | "proxyProtocolFrom" => "192.0.2.1",
+        "clientWhitelist" | "adminWhitelist" | "peerWhitelist" | "proxyProtocolFrom" => "192.0.2.1",
         "dLegerPeers" => &format!("{value};n3-127.0.0.9:1"),
         "preferredLeaderId" => "n0",
         "flushDiskType" => "ASYNC_FLUSH",

@@ -231,7 +231,8 @@ async fn a_slave_that_has_kept_running_is_promoted_long_after_the_loss() {
 /// After a power loss, the name server still lists the old address, which reaches the same machine.
 #[apply(simulated)]
 async fn a_master_does_not_take_its_own_old_address_for_a_copy() {
-    let mut pair = Pair::start(0, "bindAddress=0.0.0.0\nbrokerRole=ASYNC_MASTER").await;
+    let keys = "bindAddress=0.0.0.0\nclientWhitelist=127.0.0.0/8\nbrokerRole=ASYNC_MASTER";
+    let mut pair = Pair::start(0, keys).await;
     create_topic(&pair.connect(0).await, TOPIC).await;
     pair.kill(0);
     sleep(Duration::from_secs(1)).await;

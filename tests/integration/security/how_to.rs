@@ -196,7 +196,8 @@ async fn the_default_certificate_of_openssl_fails_with_a_remedy_that_works() {
 #[test]
 fn the_check_of_an_open_node_names_the_command_that_secures_it() {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("open.conf"), "brokerIP1=10.0.0.1").unwrap();
+    let text = "brokerIP1=10.0.0.1\nclientWhitelist=0.0.0.0/0";
+    fs::write(dir.path().join("open.conf"), text).unwrap();
     let (is_valid, output) = run(dir.path(), "config check open.conf");
     assert!(
         is_valid && output.contains("`quorumlog secure init`"),

@@ -202,7 +202,12 @@ async fn the_commands_use_credentials_and_tls() {
 #[ignore = "takes seconds"]
 fn an_exposed_node_without_authentication_causes_a_warning() {
     let dir = tempfile::tempdir().unwrap();
-    for (lines, warns) in [("", true), ("bindAddress=127.0.0.1", false)] {
+    for (lines, warns) in [
+        ("clientWhitelist=0.0.0.0/0", true),
+        ("clientWhitelist=10.0.0.0/8", false),
+        ("bindAddress=127.0.0.1", false),
+        ("", false),
+    ] {
         std::fs::write(
             dir.path().join("f"),
             format!("storePathRootDir=data\n{lines}"),

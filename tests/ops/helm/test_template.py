@@ -14,11 +14,12 @@ from harness.waiting import matches
 from ops.helm.chart import CHART, SMALL, VALUES
 
 SECURE = dict(security=dict(enabled=True))
+LISTED = dict(clientWhitelist="10.244.0.0/16")
 EXTERNAL = dict(host="mq.example.com")
 
 
 def template(values, release="mq", status=0):
-    text = json.dumps(dict(image=dict(repository="quorumlog")) | values)
+    text = json.dumps(dict(image=dict(repository="quorumlog"), config=LISTED) | values)
     return run(
         "helm", "template", release, CHART, "-n", "shop", "-f", "-", input=text, status=status
     )
@@ -44,7 +45,8 @@ def external(**values):
 
 
 def test_the_chart_passes_helm_lint_and_has_the_version_of_the_program():
-    for values in ["--set=image.repository=quorumlog", f"--values={SMALL},{VALUES}"]:
+    least = "--set=image.repository=quorumlog,security.enabled=true"
+    for values in [least, f"--values={SMALL},{VALUES}"]:
         run("helm", "lint", "--strict", CHART, values)
     version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
@@ -55,6 +57,8 @@ def test_the_chart_passes_helm_lint_and_has_the_version_of_the_program():
     ("values", "reason"),
     [
         (dict(image={}), "Set image.repository"),
+        (dict(config={}), "Set config.clientWhitelist"),
+        (SECURE | dict(config=dict(authenticationEnabled=False)), "Set config.clientWhitelist"),
         (dict(security=dict(enable=True)), "enable.* not allowed"),
         (group(voters=2), "voters.*must be one of"),
         (group(voters=5, witness=True), "Set voters to 3"),
@@ -92,7 +96,7 @@ def test_unusual_values_are_accepted():
 
 
 def test_a_group_overrides_the_common_keys_and_numbers_keep_their_digits():
-    common = dict(config=dict(slaveReadEnable=True, fileReservedBytes=2**40))
+    common = dict(config=LISTED | dict(slaveReadEnable=True, fileReservedBytes=2**40))
     found = variables(render(common | group(config=dict(slave_read_enable=False))))
     assert found["QUORUMLOG_SLAVEREADENABLE"] == "false"
     assert found["QUORUMLOG_FILERESERVEDBYTES"] == "1099511627776"
@@ -104,7 +108,7 @@ def test_a_pod_sizes_itself_by_its_request_unless_it_has_a_limit_or_the_key():
 
     assert size({}) == dict(resourceFieldRef=dict(resource="requests.memory"))
     assert size(dict(data=dict(resources=dict(limits=dict(memory="4Gi"))))) is None
-    assert size(dict(config=dict(machineMemoryBytes=2**30))) == "1073741824"
+    assert size(dict(config=LISTED | dict(machineMemoryBytes=2**30))) == "1073741824"
 
 
 def test_values_add_containers_to_a_pod():
@@ -128,6 +132,16 @@ def containers_of(objects):
         spec = each["spec"].get("jobTemplate", each)["spec"]
         if "template" in spec:
             yield spec["template"]["spec"]["containers"][0]
+
+
+def test_without_logins_every_pod_proves_the_cluster_secret():
+    objects = render(group(witness=True) | dict(backup=dict(claimName="backups")))
+    for container in containers_of(objects):
+        names = {each["name"]: each.get("value") for each in container["env"]}
+        assert len(names) == len(container["env"])
+        assert names["QUORUMLOG_LOCALADMINENABLED"] == "false"
+        folder = os.path.dirname(names["QUORUMLOG_CLUSTERSECRETFILE"])
+        assert folder in [mount["mountPath"] for mount in container["volumeMounts"]]
 
 
 @pytest.mark.parametrize("values", [{}, SECURE, dict(recovery="a")])

@@ -94,6 +94,7 @@ fn configuration(site: &Site, at: usize, store: &Path, setup: &Setup) -> BTreeMa
         ("dLegerGroup", BROKER.to_owned()),
         ("dLegerPeers", peers.join(";")),
         ("dLegerSelfId", format!("n{at}")),
+        ("clientWhitelist", format!("{}/24", Network::CLIENTS)),
         ("adminWhitelist", Network::CLIENTS.to_string()),
         ("slaveReadEnable", "true".to_owned()),
         // With deduplication, the checker can require that each key is stored only once.

@@ -27,7 +27,8 @@ pub(crate) const SLOW_HEARTBEATS: &str =
     "raftHeartbeatInterval=300\nraftElectionTimeoutMin=600\nraftElectionTimeoutMax=900\n";
 /// Keys of every simulated server. Without them, a server would generate a random certificate, and
 /// would ask the real machine whether the address of a client is local.
-pub(crate) const ACCESS_KEYS: &str = "tls.server.mode=disabled\nadminWhitelist=10.0.0.0/8\n";
+pub(crate) const ACCESS_KEYS: &str =
+    "tls.server.mode=disabled\nadminWhitelist=10.0.0.0/8\nclientWhitelist=10.0.0.0/8\n";
 
 /// A function that is called for each entry that a broker applies.
 pub(crate) type OnApply = Box<dyn Fn(&Committed) + Send + Sync>;

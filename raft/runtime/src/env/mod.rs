@@ -389,11 +389,12 @@ pub trait Net: Send + Sync + 'static {
     /// next attempt prefers the name's other addresses.
     fn avoid_last(&self, _address: &str) {}
 
-    /// Authenticates an accepted connection, and returns the stream that carries the peer protocol.
-    /// The caller applies a timeout. The default is a network without authentication.
+    /// Authenticates a connection from an address, and returns the stream that carries the peer
+    /// protocol. The caller applies a timeout. The default is a network without authentication.
     fn authenticate(
         &self,
         stream: Box<dyn PeerStream>,
+        _from: IpAddr,
     ) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, Trust)>> {
         Box::pin(async { Ok((stream, Trust::ByAddress)) })
     }

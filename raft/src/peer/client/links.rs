@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ipnet::IpNet;
 use parking_lot::RwLock;
 use quorumlog_runtime::env::Net;
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -11,6 +10,7 @@ use tokio::sync::watch;
 
 use super::link::Link;
 use crate::history::History;
+use crate::peer::address_filter::AddressFilter;
 use crate::peer::wire::handshake::Identity;
 use crate::types::NodeId;
 
@@ -26,7 +26,7 @@ struct Table {
     by_node: RwLock<Arc<ByNode>>,
     /// The peer address of each configured voter, including this node.
     configured: watch::Sender<Arc<BTreeMap<NodeId, String>>>,
-    whitelist: Arc<RwLock<Vec<IpNet>>>,
+    filter: Arc<AddressFilter>,
 }
 
 impl Links {
@@ -38,10 +38,10 @@ impl Links {
     ) -> Links {
         let links = Links(Arc::new(Table {
             us: us.clone(),
+            filter: Arc::new(AddressFilter::new(us.whitelist.clone(), net.clone())),
             net,
             by_node: RwLock::default(),
             configured: watch::Sender::default(),
-            whitelist: Arc::new(us.whitelist.clone().into()),
         }));
         links.configure(peers);
         links
@@ -71,9 +71,9 @@ impl Links {
         let _ = changes.wait_for(|_| self.get(node).is_none()).await;
     }
 
-    /// Returns the networks that may connect to the peer port. A change affects new connections.
-    pub(crate) fn whitelist(&self) -> Arc<RwLock<Vec<IpNet>>> {
-        self.0.whitelist.clone()
+    /// Returns the check of source addresses, which remembers the addresses of the members.
+    pub(crate) fn filter(&self) -> Arc<AddressFilter> {
+        self.0.filter.clone()
     }
 
     /// Returns a snapshot of all links.

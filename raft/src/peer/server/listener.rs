@@ -13,10 +13,10 @@ use quorumlog_runtime::env::{PeerListener, PeerStream, SERVED_ELSEWHERE, Trust};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
-use super::address_filter::AddressFilter;
 use super::copies::{Copies, Original, Process};
 use super::inbound::Inbound;
 use super::session;
+use crate::peer::address_filter::AddressFilter;
 use crate::peer::client::links::Links;
 use crate::peer::roll_call;
 use crate::peer::wire::handshake::{self, Hello, Identity};
@@ -73,7 +73,7 @@ struct Open {
 
 /// State shared by all connections of a listener.
 pub(crate) struct PeerAcceptor {
-    filter: AddressFilter,
+    filter: Arc<AddressFilter>,
     us: Identity,
     links: Links,
     inbound: Arc<dyn Inbound>,
@@ -92,7 +92,7 @@ pub(crate) async fn serve(
     inbound: Arc<dyn Inbound>,
 ) {
     let acceptor = Arc::new(PeerAcceptor {
-        filter: AddressFilter::new(links.whitelist(), links.net()),
+        filter: links.filter(),
         us,
         links,
         inbound,
@@ -200,7 +200,8 @@ impl PeerAcceptor {
         ip: IpAddr,
     ) -> Option<Box<dyn PeerStream>> {
         let net = self.links.net();
-        let authenticated = timeout(handshake::HANDSHAKE_TIMEOUT, net.authenticate(stream)).await;
+        let authenticated =
+            timeout(handshake::HANDSHAKE_TIMEOUT, net.authenticate(stream, ip)).await;
         let (stream, trust) = match authenticated.unwrap_or_else(|late| Err(late.into())) {
             Ok(authenticated) => authenticated,
             Err(error) if error.kind() == SERVED_ELSEWHERE => return None,

@@ -1,6 +1,5 @@
 //! Incoming peer connections: the listener, and the dispatch of requests to the local node.
 
-mod address_filter;
 mod copies;
 pub(crate) mod inbound;
 pub(crate) mod listener;

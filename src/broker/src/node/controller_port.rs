@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use crate::handlers::Node;
 use crate::handlers::status::witness::Witness;
 use crate::routing::router::Router;
+use crate::server::gateway::check_address;
 use crate::server::remoting::{Arrival, FrameOrigin, dispatch};
 use crate::server::witness::describe_controller;
 
@@ -53,12 +54,20 @@ impl ControllerPort {
         })
     }
 
-    /// Returns the reply to `request`, or `None` unless the node is running.
-    async fn reply(&self, request: Frame) -> Option<Reply> {
+    /// Returns the reply to `request`, or `None` unless the node is running and serves `from`.
+    async fn reply(&self, request: Frame, from: IpAddr) -> Option<Reply> {
         if let Some(witness) = self.witness.get().and_then(Weak::upgrade) {
+            let config = witness.loaded.borrow().clone();
+            check_address(&config.access, Some(&witness.group), from)
+                .await
+                .ok()?;
             return Some(describe_controller(&witness, request).await);
         }
         let router = self.router.get().and_then(Weak::upgrade)?;
+        let config = router.node.loaded.borrow().clone();
+        check_address(&config.access, Some(&router.node.routing.group), from)
+            .await
+            .ok()?;
         let unknown = IpAddr::from(Ipv4Addr::UNSPECIFIED);
         let origin = FrameOrigin {
             principal: Principal::Anonymous(unknown),
@@ -78,8 +87,9 @@ impl ControllerPort {
         &self,
         stream: &mut (impl AsyncWriteExt + Unpin),
         request: Frame,
+        from: IpAddr,
     ) -> io::Result<()> {
-        let Some(reply) = self.reply(request).await else {
+        let Some(reply) = self.reply(request, from).await else {
             return Ok(());
         };
         let mut bytes = BytesMut::new();
@@ -118,15 +128,19 @@ impl Net for ControllerPort {
         self.net.is_local(ip)
     }
 
-    fn authenticate(&self, stream: Stream) -> BoxFuture<'_, io::Result<(Stream, Trust)>> {
+    fn authenticate(
+        &self,
+        stream: Stream,
+        from: IpAddr,
+    ) -> BoxFuture<'_, io::Result<(Stream, Trust)>> {
         Box::pin(async move {
             let mut stream = BufReader::with_capacity(REQUEST_BYTES_MAX, stream);
             match Frame::decode(&mut BytesMut::from(stream.fill_buf().await?)) {
                 Ok(Some(request)) if request.header.code == CONTROLLER_GET_METADATA_INFO => {
-                    self.respond(&mut stream, request).await?;
+                    self.respond(&mut stream, request, from).await?;
                     Err(SERVED_ELSEWHERE.into())
                 }
-                _ => self.net.authenticate(Box::new(stream)).await,
+                _ => self.net.authenticate(Box::new(stream), from).await,
             }
         })
     }

@@ -29,6 +29,16 @@ pub enum StartError {
     /// A client port or the HTTP port cannot be opened. The text names its configuration key.
     #[error(transparent)]
     Listen(#[from] crate::server::listener::ListenError),
+    /// The configuration does not state which machines the node serves.
+    #[error(transparent)]
+    Undecided(#[from] quorumlog_config::ConfigError),
+    /// The node would move from the given address to loopback, and its clients would lose it.
+    #[error(
+        "this node has served at {0}, but would now listen only on loopback, because its \
+         configuration names no other machine. {choices}",
+        choices = quorumlog_config::CLIENT_CHOICES
+    )]
+    Withdrawn(String),
     /// The data directory is that of a rehearsal, and the configuration is not safe for one.
     #[error(transparent)]
     Rehearsal(#[from] super::rehearsal::RehearsalError),
@@ -127,6 +137,9 @@ pub enum StartError {
 /// The reason why a running node continues with its earlier file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
+    /// The node could not start with the file.
+    #[error(transparent)]
+    Undecided(#[from] quorumlog_config::ConfigError),
     /// The file describes another node or another mode.
     #[error(transparent)]
     Identity(#[from] quorumlog_config::NeedsRestart),

@@ -118,8 +118,13 @@ impl BoundPorts {
         }
         let (port, _) = self.clients.pop().expect("a witness has one client port");
         let socket = port.listen()?;
-        let gateway =
-            Gateway::of_node(witness.loaded.subscribe(), witness.limits.clone(), self.tls);
+        let loaded = witness.loaded.subscribe();
+        let gateway = Gateway::of_node(
+            loaded,
+            witness.group.clone(),
+            witness.limits.clone(),
+            self.tls,
+        );
         let port = crate::server::witness::serve(socket, witness.clone(), gateway, tasks.handle());
         tasks.spawn("remoting port", port);
         Ok(())
@@ -142,7 +147,13 @@ impl BoundPorts {
             site.attach(&router.node);
         }
         let (node, limits) = (&router.node, router.node.routing.limits.clone());
-        let gateway = Arc::new(Gateway::of_node(node.loaded.subscribe(), limits, self.tls));
+        let group = node.routing.group.clone();
+        let gateway = Arc::new(Gateway::of_node(
+            node.loaded.subscribe(),
+            group,
+            limits,
+            self.tls,
+        ));
         let supervise = |name, port: BoxFuture<'static, ()>| {
             let (open, node) = (open.subscribe(), node.clone());
             tasks.spawn(name, async move {

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorumlog_client::tls::{SecureNet, TlsError};
-use quorumlog_config::Config;
+use quorumlog_config::{Config, Reach, is_loopback};
 use quorumlog_raft::group::{OnFatal, StartRole, exit_process};
 use quorumlog_raft::{Group, Level, LogReader, RaftConfig, StateMachine};
 use quorumlog_runtime::env::Env;
@@ -142,6 +142,9 @@ async fn assemble(
     env: Env,
     options: StartOptions,
 ) -> Result<RunningNode, StartError> {
+    if options.open_ports {
+        config.reach.check()?;
+    }
     let on_fatal = Arc::new(options.on_fatal);
     let on_task_exit = on_fatal.clone();
     let tasks = Tasks::new(move |reason| on_task_exit(reason));
@@ -196,7 +199,9 @@ async fn assemble(
     let (wrap, polls) = (options.wrap_machine, long_polls.clone());
     let (group, store) = start_group(raft, env, slot.clone(), polls, wrap, on_fatal).await?;
     let alone = history.alone.then(|| role_files.clone());
-    if let Err(error) = role_files.maintain(config.role, expands, &group, &tasks) {
+    let prepared = check_not_withdrawn(&config, &group, &store)
+        .and_then(|()| role_files.maintain(config.role, expands, &group, &tasks));
+    if let Err(error) = prepared {
         group.shutdown().await;
         return Err(error);
     }
@@ -210,6 +215,20 @@ async fn assemble(
         port.router.get_or_init(|| Arc::downgrade(&router));
     }
     RunningNode::serve(Service::Broker(router), tasks, alone, ports).await
+}
+
+/// Checks that a node does not move to loopback by default, after it has announced another address.
+fn check_not_withdrawn(config: &Config, group: &Group, store: &Store) -> Result<(), StartError> {
+    // The announcements in a rehearsal's log are those of the original's nodes.
+    if config.reach != Reach::ThisMachine || group.is_rehearsal() {
+        return Ok(());
+    }
+    // The cache can be newer than the checkpoint from which the store has started.
+    let mut announced = store.cached_nodes().iter().cloned().chain(store.nodes());
+    match announced.find(|info| info.node == group.node()) {
+        Some(own) if !is_loopback(&own.address) => Err(StartError::Withdrawn(own.address)),
+        _ => Ok(()),
+    }
 }
 
 /// Recovers the log, and starts Raft without a store.
@@ -344,6 +363,7 @@ impl RunningNode {
     ///
     /// Fails without any effect if the file needs a restart, or would cost the majority.
     pub fn reload(&self, file: &Config) -> Result<(), ReloadError> {
+        file.reach.check()?;
         let config = Arc::new(self.config().reloaded(file)?);
         let group = self.group();
         if config.is_dledger_voter() {

@@ -61,8 +61,9 @@ impl Audience {
             (Audience::Admin(_), _) if is_trusted_user() => return Ok(()),
             (Audience::Peer, _) if caller.is_peer => return Ok(()),
             (Audience::Admin(_), Principal::Anonymous(address)) => format!(
-                "{address} may not administer this server: send the request from the server's own \
-                 machine, or add the address to adminWhitelist in its configuration"
+                "{address} may not administer this server: run `quorumlog` on the server's own \
+                 machine or in its container, or add the address to adminWhitelist in its \
+                 configuration"
             ),
             (Audience::Peer, _) => format!(
                 "{} is not a trusted broker: give both ends the same clusterSecretFile or, \

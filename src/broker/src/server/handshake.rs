@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 
 use futures_util::FutureExt;
 use quorumlog_api::{Principal, next_id};
-use quorumlog_client::tls::{Accepted, Acceptor, Transport};
+use quorumlog_client::tls::{Acceptor, Transport};
 use quorumlog_limits::{Admission, LogRateLimit};
 use quorumlog_runtime::env::ClientSocket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::{Instant, timeout_at};
 
-use super::gateway::Gateway;
+use super::gateway::{Gateway, Unlisted, check_address};
 use super::probe;
 use super::proxy::read_header;
 
@@ -39,6 +39,8 @@ pub(crate) struct Identity {
     pub principal: Principal,
     /// See [`Caller::is_peer`](quorumlog_api::Caller::is_peer).
     pub is_peer: bool,
+    /// Set if the client is not served. The transport must send it nothing but this refusal.
+    pub refusal: Option<Unlisted>,
 }
 
 /// Identifies the client and performs the TLS handshake, if there is one. Returns `None` if the
@@ -69,10 +71,13 @@ async fn negotiate(
 ) -> Option<(Identity, Reader, Writer)> {
     static LINES: LogRateLimit = LogRateLimit::new();
     let mut read = BufReader::with_capacity(PREFIX_BYTES, socket.read);
-    let mut client = identify(&mut read, socket.peer, gateway).await?;
+    let claimed = read_claim(&mut read, socket.peer, gateway).await?;
+    // An IPv6 socket reports IPv4 peers with IPv4-mapped addresses.
+    let sender = SocketAddr::new(socket.peer.ip().to_canonical(), socket.peer.port());
+    let mut client = identified(next_id(), sender, claimed, gateway);
     let (peer, limits) = (client.peer, &gateway.limits);
     // Behind a load balancer, the connection counts for the client and not for the balancer.
-    if peer.ip() != socket.peer.ip().to_canonical() {
+    if peer.ip() != sender.ip() {
         admission.occupy(peer.ip()).ok()?;
     }
     if protocol == Protocol::RemotingOrProbe
@@ -82,6 +87,7 @@ async fn negotiate(
     }
     let why = match Acceptor::transport(&mut read).await.ok()? {
         Transport::Plain if gateway.tls.accepts_plain() => {
+            client.refusal = check_client(peer, claimed, gateway).await.err();
             return Some((client, Box::new(read), socket.write));
         }
         Transport::Plain => "the client does not use TLS, but tls.server.mode is enforcing".into(),
@@ -95,12 +101,16 @@ async fn negotiate(
                 Protocol::Grpc => gateway.tls.accept_http2(stream).boxed(),
             };
             match limits.handshakes.paced(handshake).await {
-                Ok(Accepted { stream, is_node }) => {
-                    if is_node {
+                Ok(accepted) => {
+                    if accepted.is_admin() {
+                        client.principal = Principal::Admin;
+                    } else if accepted.is_node {
                         (client.principal, client.is_peer) = (Principal::Node, true);
                         admission.admit();
+                    } else {
+                        client.refusal = check_client(peer, claimed, gateway).await.err();
                     }
-                    let (read, write) = tokio::io::split(stream);
+                    let (read, write) = tokio::io::split(accepted.stream);
                     return Some((client, Box::new(read), Box::new(write)));
                 }
                 Err(error) => format!("the TLS handshake failed: {error}"),
@@ -113,16 +123,30 @@ async fn negotiate(
     None
 }
 
-/// Waits for the first bytes and identifies the client. Returns `None` if reading the PROXY header
-/// fails.
-async fn identify(
+/// Checks that the client at `address` is served. So must be the address that its PROXY header has
+/// `claimed`, because a proxy that is not trusted must not pass its own rights on.
+async fn check_client(
+    address: SocketAddr,
+    claimed: Option<SocketAddr>,
+    gateway: &Gateway,
+) -> Result<(), Unlisted> {
+    let access = gateway.access();
+    let claimed = claimed.filter(|other| *other != address && !other.ip().is_unspecified());
+    for from in std::iter::once(address).chain(claimed) {
+        check_address(&access, gateway.group.as_ref(), from.ip()).await?;
+    }
+    Ok(())
+}
+
+/// Waits for the first bytes, and returns the client address that a proxy claims, if any. Returns
+/// `None` if reading the PROXY header fails.
+async fn read_claim(
     stream: &mut (impl AsyncBufRead + Unpin),
     peer: SocketAddr,
     gateway: &Gateway,
-) -> Option<Identity> {
+) -> Option<Option<SocketAddr>> {
     static LINES: LogRateLimit = LogRateLimit::new();
-    let (id, access) = (next_id(), gateway.access());
-    // An IPv6 socket reports IPv4 peers with IPv4-mapped addresses.
+    let access = gateway.access();
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
     let claimed = match read_header(stream).await {
         // Without a PROXY header, the unknown client must not inherit the load balancer's rights.
@@ -154,7 +178,7 @@ async fn identify(
             return None;
         }
     };
-    Some(identified(id, peer, claimed, gateway))
+    Some(claimed)
 }
 
 /// Establishes the address and the principal of a new connection.
@@ -181,6 +205,7 @@ pub(crate) fn identified(
         peer: address,
         principal,
         is_peer,
+        refusal: None,
     }
 }
 
@@ -193,13 +218,48 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_load_balancer_without_a_client_address_gets_no_admin_rights() {
-        const FRAME: &str = "\0\0\0\x04";
-        const V2_LOCAL: &str = "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
-        let keys = "adminWhitelist=203.0.113.0/24\nproxyProtocolFrom=203.0.113.1;127.0.0.1";
+    const FRAME: &str = "\0\0\0\x04";
+    const V2_LOCAL: &str = "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
+
+    /// Returns the identity of a connection that begins with the bytes `first`.
+    async fn identify(keys: &str, from: &str, first: &str) -> Identity {
         let access = Config::parse(keys, "test").unwrap().access;
         let gateway = Gateway::for_test(access, Arc::new(Limits::new(&Default::default())));
+        let socket = ClientSocket {
+            read: Box::new(std::io::Cursor::new(first.to_string())),
+            write: Box::new(tokio::io::sink()),
+            peer: SocketAddr::new(from.parse().unwrap(), 4000),
+            descriptor: None,
+        };
+        let mut admission = gateway.arrive(socket.peer.ip()).unwrap();
+        let opened = open(socket, Protocol::Remoting, &gateway, &mut admission).await;
+        opened.unwrap().0
+    }
+
+    #[tokio::test]
+    async fn behind_a_proxy_the_list_applies_to_the_client() {
+        let keys = "clientWhitelist=203.0.113.7\nproxyProtocolFrom=203.0.113.1";
+        let listed = "PROXY TCP4 203.0.113.7 10.0.0.1 9 1\r\n";
+        let unlisted = "PROXY TCP4 203.0.113.8 10.0.0.1 9 1\r\n";
+        for (from, first, refused) in [
+            ("::ffff:203.0.113.7", FRAME, None),
+            ("203.0.113.8", FRAME, Some("203.0.113.8")),
+            ("203.0.113.1", listed, None),
+            ("203.0.113.1", unlisted, Some("203.0.113.8")),
+            ("203.0.113.1", FRAME, Some("203.0.113.1")),
+            ("203.0.113.1", V2_LOCAL, Some("203.0.113.1")),
+            ("203.0.113.8", listed, Some("203.0.113.8")),
+            ("127.0.0.1", unlisted, Some("203.0.113.8")),
+        ] {
+            let expected = refused.map(|ip| Unlisted(ip.parse().unwrap()));
+            let client = identify(keys, from, first).await;
+            assert_eq!(client.refusal, expected, "{first:?} from {from}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_load_balancer_without_a_client_address_gets_no_admin_rights() {
+        let keys = "adminWhitelist=203.0.113.0/24\nproxyProtocolFrom=203.0.113.1;127.0.0.1";
         for (from, first, is_admin) in [
             ("203.0.113.1", FRAME, false),
             ("::ffff:203.0.113.1", FRAME, false),
@@ -213,11 +273,7 @@ mod tests {
             // Tools on this machine send no header.
             ("127.0.0.1", FRAME, true),
         ] {
-            let peer = SocketAddr::new(from.parse().unwrap(), 4000);
-            let client = identify(&mut first.as_bytes(), peer, &gateway)
-                .await
-                .unwrap();
-
+            let client = identify(keys, from, first).await;
             assert_eq!(
                 client.principal == Principal::Admin,
                 is_admin,

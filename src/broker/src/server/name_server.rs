@@ -142,7 +142,8 @@ mod tests {
         "u":{"topicName":"u","readQueueNums":4,"writeQueueNums":4,"perm":6}}}}"#;
 
     fn service() -> Service {
-        let config = NameServerConfig::parse("peerWhitelist=203.0.113.1", "test").unwrap();
+        let keys = "clientWhitelist=203.0.113.9\npeerWhitelist=203.0.113.1";
+        let config = NameServerConfig::parse(keys, "test").unwrap();
         let mut service = Service::new(&config).unwrap();
         service.server.started -= std::time::Duration::from_secs(2);
         service
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_can_only_read_routes() {
+    fn a_client_can_only_read_routes() {
         let mut closed_codes = Vec::new();
         for &(code, name) in code::ALL {
             let service = service();

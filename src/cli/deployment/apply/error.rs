@@ -150,7 +150,7 @@ pub(super) enum ApplyError {
     #[error(
         "{group} rejects the admin: {cause}\nIf the password has changed, write it into the \
          folder's client.conf. If it is lost, see docs/guides/changes.md#lost-files. Otherwise \
-         check adminWhitelist"
+         check adminWhitelist and clientWhitelist"
     )]
     Denied { group: String, cause: String },
     #[error("cluster.yaml lacks the member {0}. Restore its entry, or confirm with --remove {1}")]

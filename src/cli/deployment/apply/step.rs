@@ -42,7 +42,11 @@ impl Loaded {
             && self
                 .settings
                 .iter()
-                .all(|(key, value)| report.settings.get(key) == Some(value))
+                .all(|(key, value)| match report.settings.get(key) {
+                    Some(loaded) => loaded == value,
+                    // A node of 1.3.0 does not know this key, and takes it with its upgrade.
+                    None => key == "clientWhitelist",
+                })
     }
 }
 
@@ -122,5 +126,23 @@ impl Step {
             _ => return None,
         };
         Some(format!("{}: {verb}", self.node))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_does_not_know_the_client_whitelist_is_not_awaited() {
+        let config = |text| Config::parse(text, "f").unwrap();
+        let goal = Loaded::of(&config("clientWhitelist=::2"), &["clientWhitelist"]);
+        let mut report = NodeReport {
+            settings: config("clientWhitelist=::3").compared_values(),
+            ..NodeReport::default()
+        };
+        assert!(!goal.is_in(&report));
+        report.settings.remove("clientWhitelist");
+        assert!(goal.is_in(&report));
     }
 }

@@ -43,7 +43,7 @@ impl Workspace {
     fn write_old(&self, number: &str, keys: &str) {
         let text = format!(
             "brokerName=old\nbrokerIP1=10.9.0.@\nlistenPort=30911\nnamesrvAddr=10.9.1.1:9876\n\
-             storePathRootDir=/data/\\\n  rocketmq\n{keys}"
+             clientWhitelist=10.9.0.0/16\nstorePathRootDir=/data/\\\n  rocketmq\n{keys}"
         );
         fs::write(self.0.path().join(number), text.replace('@', number)).unwrap();
     }
@@ -288,6 +288,8 @@ fn invalid_input_writes_nothing() {
         ("", new("storePathRootDir=/data"), "Mount the disk"),
         ("", new("metricsExporterType=DISABLE"), "HTTP port"),
         ("", "--from 4".into(), "cannot be read"),
+        ("clientWhitelist=", OLD.into(), "--set clientWhitelist=LIST"),
+        ("", new("authenticationEnabled=false"), "clientWhitelist"),
         ("brokerIP1=", OLD.into(), "Set brokerIP1"),
         ("brokerName=b@", OLD.into(), "differ in brokerName"),
         ("aclEnable=true", OLD.into(), "plain_acl.yml"),

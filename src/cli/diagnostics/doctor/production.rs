@@ -1,8 +1,6 @@
 //! The differences between a node's configuration and one that is ready for production.
 
-use std::net::IpAddr;
-
-use quorumlog_config::{Config, TlsMode};
+use quorumlog_config::{Config, TlsMode, is_loopback};
 
 /// Returns each missing feature, with its consequence and its remedy.
 pub(super) fn gaps(config: &Config) -> Vec<&'static str> {
@@ -49,10 +47,6 @@ pub(super) fn gaps(config: &Config) -> Vec<&'static str> {
     ];
     let missing = checks.into_iter().filter(|(is_missing, _)| *is_missing);
     missing.map(|(_, text)| text).collect()
-}
-
-fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 #[cfg(test)]

@@ -6,8 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use quorumlog_client::status::NodeReport;
 use quorumlog_client::tls::{Acceptor, SecureNet, certificate_covers, certificate_expiry};
-use quorumlog_config::{Config, TlsMode, password_files};
+use quorumlog_config::{CLIENT_CHOICES, Config, TlsMode, is_loopback, password_files};
 use quorumlog_runtime::env::{Env, HANDSHAKE_FAILED};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
@@ -18,6 +19,24 @@ use crate::client::Identity;
 use crate::runtime;
 
 const RENEW_WITHIN_DAYS: u64 = 14;
+
+/// Checks that the file states whom the node serves. `running` is the node's report, if it runs.
+pub(super) fn reach(config: &Config, running: Option<&NodeReport>) -> Option<Finding> {
+    if let Err(error) = config.reach.check() {
+        return Some(Level::Fail.finding("clients", error, ""));
+    }
+    let notice = config.reach.notice()?;
+    Some(match running.filter(|node| !is_loopback(&node.address)) {
+        Some(NodeReport { address, .. }) => {
+            let fact = format!(
+                "the node serves at {address}, and will not start again until its file states \
+                 which machines it serves"
+            );
+            Level::Fail.finding("clients", fact, CLIENT_CHOICES)
+        }
+        None => Level::Ok.finding("clients", notice, ""),
+    })
+}
 
 /// Checks the exposed ports, the files of the cluster secret and of TLS, and the certificates.
 pub(super) fn findings(config: &Config) -> Vec<Finding> {

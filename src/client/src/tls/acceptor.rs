@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::cluster::{ClusterSecret, PROTOCOL};
+use super::cluster::{ADMIN_NAME, ClusterSecret, PROTOCOL};
 use super::files::{self, HANDSHAKE_BYTE, TlsError, Validity};
 use super::issuer::generate_key;
 use super::provider::provider;
@@ -45,6 +45,13 @@ pub struct Accepted {
     pub stream: TlsStream<Box<dyn PeerStream>>,
     /// Whether the other end has proved the cluster secret.
     pub is_node: bool,
+}
+
+impl Accepted {
+    /// Returns whether the other end is a tool that has proved the cluster secret.
+    pub fn is_admin(&self) -> bool {
+        self.is_node && self.stream.get_ref().1.server_name() == Some(ADMIN_NAME)
+    }
 }
 
 /// The certificate in use.

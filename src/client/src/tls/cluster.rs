@@ -32,6 +32,8 @@ use super::provider::provider;
 
 /// The application protocol (ALPN) of a link.
 pub(super) const PROTOCOL: &[u8] = b"quorumlog-cluster/1";
+/// The server name (SNI) with which a holder of the secret connects as an admin, and not as a node.
+pub(super) const ADMIN_NAME: &str = "admin";
 const SECRET_BYTES_MIN: usize = 32;
 /// The PKCS#8 encoding of an Ed25519 private key, up to its seed (RFC 8410, section 7).
 const ED25519_PKCS8_PREFIX: &[u8] =

@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::client::{connect, connector};
-use super::cluster::ClusterSecret;
+use super::cluster::{ADMIN_NAME, ClusterSecret};
 use super::files::{HANDSHAKE_BYTE, TlsError};
 
 static LINES: LogRateLimit = LogRateLimit::new();
@@ -65,6 +65,16 @@ impl SecureNet {
         })
     }
 
+    /// Returns the network of a tool that gets admin rights by proving the cluster secret.
+    pub fn of_admin(plain: Arc<dyn Net>, secret: ClusterSecret) -> Arc<dyn Net> {
+        Arc::new(SecureNet {
+            plain,
+            secret: Some(secret),
+            certificates: None,
+            name_servers: None,
+        })
+    }
+
     /// Connects with `open`, and performs the handshake that the server at `address` needs.
     async fn secure<'a>(
         &self,
@@ -78,7 +88,8 @@ impl SecureNet {
             secret.filter(|secret| secret.config.covers_name_servers || !is_name_server)
         {
             // The name is not verified, and a host name may be one that TLS does not permit.
-            match connect(&secret.client.clone().into(), "node", open().await?).await {
+            let name = servers.map_or(ADMIN_NAME, |_| "node");
+            match connect(&secret.client.clone().into(), name, open().await?).await {
                 Ok(link) => return Ok(link),
                 Err(error) => {
                     let error = rejected(&error, is_name_server);
@@ -142,9 +153,10 @@ impl Net for SecureNet {
     fn authenticate(
         &self,
         stream: Box<dyn PeerStream>,
+        from: IpAddr,
     ) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, Trust)>> {
         let Some(secret) = &self.secret else {
-            return self.plain.authenticate(stream);
+            return self.plain.authenticate(stream, from);
         };
         Box::pin(async move {
             // Larger reads bypass the buffer. The first byte alone could begin a plain frame too.

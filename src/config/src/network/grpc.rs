@@ -1,5 +1,7 @@
 //! Settings of the gRPC port.
 
+use std::collections::BTreeSet;
+
 use crate::read::{ConfigError, Source};
 
 /// The settings of the gRPC service.
@@ -11,6 +13,8 @@ pub struct GrpcConfig {
     pub is_required: bool,
     /// Whether routes contain the address that the client has used (`grpcRouteToAccessPoint`).
     pub routes_to_access_point: bool,
+    /// The namespaces that clients may use, apart from the empty one (`grpcSharedNamespaces`).
+    pub shared_namespaces: BTreeSet<String>,
     /// Whether a message must have the type of its topic (`enableTopicMessageTypeCheck`).
     pub checks_message_type: bool,
     /// The latest delivery time of a message, in ms from now (`maxDelayTimeMills`).
@@ -18,10 +22,18 @@ pub struct GrpcConfig {
 }
 
 pub(crate) fn read(source: &Source<'_>) -> Result<GrpcConfig, ConfigError> {
+    let names = source
+        .text("grpcSharedNamespaces")
+        .split([',', ';'])
+        .map(str::trim);
     Ok(GrpcConfig {
         port: source.number("grpcServerPort")?,
         is_required: source.value("grpcServerPort").is_some(),
         routes_to_access_point: source.flag("grpcRouteToAccessPoint")?,
+        shared_namespaces: names
+            .filter(|name| !name.is_empty())
+            .map(String::from)
+            .collect(),
         checks_message_type: source.flag("enableTopicMessageTypeCheck")?,
         delay_max_ms: source.number("maxDelayTimeMills")?,
     })

@@ -7,8 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorumlog_protocol::access::{Credentials, Secret, Users, password};
 
-use super::security_dir;
 use super::tls::{self, ClientTlsConfig, ServerTlsConfig, TlsMode};
+use super::{Access, security_dir};
 use crate::keys::{ACCESS_CLASSES, is_read, is_secret};
 use crate::properties::variables::Variables;
 use crate::read::{ConfigError, Source, read_file};
@@ -64,6 +64,22 @@ pub struct ClientConfig {
     pub name_servers: Option<String>,
     /// Warnings for the operator.
     pub warnings: Vec<String>,
+}
+
+impl SecretConfig {
+    /// Returns the cluster secret with which a command proves its admin rights, if the `variables`
+    /// are those of a node that gives this machine none. A command in a container inherits them.
+    pub fn of_local_admin(variables: &Variables) -> Option<SecretConfig> {
+        let source = Source::parse("", "", &mut Vec::new()).ok()?;
+        let source = source.with_variables(variables, &mut Vec::new()).ok()?;
+        let file = source.value("clusterSecretFile")?;
+        (source.flag("localAdminEnabled") == Ok(false)).then(|| SecretConfig {
+            file: file.into(),
+            // The command may also contact servers of another cluster.
+            is_enforced: false,
+            covers_name_servers: true,
+        })
+    }
 }
 
 impl ClientConfig {
@@ -273,19 +289,27 @@ impl SecurityConfig {
         Ok(())
     }
 
-    pub(crate) fn requires_client_certificates(&self) -> bool {
-        self.server_tls.mode == TlsMode::Enforcing && self.server_tls.requires_certificate
+    /// Returns whether every client must prove its identity, by a login or by a certificate.
+    pub(crate) fn has_logins(&self) -> bool {
+        let tls = &self.server_tls;
+        self.auth.authenticates || (tls.mode == TlsMode::Enforcing && tls.requires_certificate)
     }
 
     /// Returns the warnings for a node whose ports listen on other addresses than loopback.
-    pub(crate) fn exposures(&self, clients: bool, peers: bool, web: bool) -> Vec<String> {
+    pub(crate) fn exposures(
+        &self,
+        access: &Access,
+        clients: bool,
+        peers: bool,
+        web: bool,
+    ) -> Vec<String> {
         let enforces_tls = self.server_tls.mode == TlsMode::Enforcing;
-        let is_open = !(self.auth.authenticates || self.requires_client_certificates());
+        let is_open = access.is_open();
         let warnings = [
             (
                 clients && is_open,
                 "every machine that reaches the client ports can send and read messages. Set \
-                 authenticationEnabled, or restrict bindAddress",
+                 authenticationEnabled, or restrict clientWhitelist",
             ),
             (
                 (clients || web) && self.auth.authenticates && !enforces_tls,
@@ -298,7 +322,7 @@ impl SecurityConfig {
             (
                 web && is_open,
                 "every machine that reaches the HTTP port can read messages. Set \
-                 authenticationEnabled, or restrict metricsPromExporterHost",
+                 authenticationEnabled, or restrict clientWhitelist",
             ),
         ];
         let help = "`quorumlog secure init` creates the files for TLS, users and the cluster \

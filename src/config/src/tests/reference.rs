@@ -26,14 +26,15 @@ A configuration file is a Java properties file in UTF-8, like RocketMQ's `broker
 - Numbers are plain integers without a unit suffix.
 - Keys with \"yes\" in the *Run time* column can be
   [changed in a running group](../guides/administration.md#change-settings-at-run-time).
-  On SIGHUP, a node reads `dLegerPeers`, `adminWhitelist` and `peerWhitelist` from its file again.
+  On SIGHUP, a node reads `dLegerPeers` and the client, admin and peer whitelists from its file again.
   With `clusterSecretForNamesrv`, a DLedger voter also takes changes of `namesrvAddr`.
   All other keys need a [restart](../guides/runbooks.md#restart-a-group).
 - The column *Same on* names the members that must have the same value. They
   [compare their settings](../guides/monitoring.md#differing-settings). A *data node* is any member
   except a witness. *Local* excludes remote replicas. Masters and slaves do not count as voters.
 
-`quorumlog namesrv` reads `listenPort` (default 9876), `bindAddress`, `adminWhitelist`,
+`quorumlog namesrv` reads `listenPort` (default 9876), `bindAddress`, `clientWhitelist`,
+`adminWhitelist`, `localAdminEnabled`,
 `peerWhitelist`, `proxyProtocolFrom`, `securityDir`, `clusterSecretFile`, `clusterSecretMode`,
 `machineMemoryBytes`, `maxClientConnections`, `maxClientBufferBytes` and the `tls.*` keys. It warns
 about all other keys.

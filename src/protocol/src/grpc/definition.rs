@@ -141,7 +141,7 @@ pub struct Duration {
     pub nanos: i32,
 }
 
-/// The name of a topic or a group. The namespace is ignored, as in RocketMQ's proxy.
+/// The name of a topic or a group. The namespace is not a part of the name.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Resource {
     #[prost(string, tag = "1")]

@@ -14,6 +14,7 @@ use quorumlog_api::{
     Caller, Cause, ClientChannel, ClientRequest, Failure, Listener, Login, Outcome, RequestKind,
     Responder, Sdk, ServerCommand,
 };
+use quorumlog_config::GrpcConfig;
 use quorumlog_limits::{SEND_WAIT_MAX, WriteClass};
 use quorumlog_protocol::access::{Secret, signature};
 use quorumlog_protocol::grpc::{Code, Status};
@@ -77,6 +78,8 @@ impl Call {
             Code::ClientIdRequired,
             "the header x-mq-client-id must have 1 to 255 ASCII characters",
         )?;
+        let config = &connection.service.router.node.config.grpc;
+        status::check_namespace(config, header(&headers, "x-mq-namespace"))?;
         let identity = connection.identity;
         let (language, library) = libraries::identify(|name| header(&headers, name));
         let caller = Caller {
@@ -105,6 +108,10 @@ impl Call {
 
     pub fn node(&self) -> &Node {
         &self.connection.service.router.node
+    }
+
+    pub fn config(&self) -> &GrpcConfig {
+        &self.node().config.grpc
     }
 
     /// Returns the client's row in the table of libraries.
@@ -249,6 +256,11 @@ pub(super) async fn authenticate(
     method: &str,
     headers: &HeaderMap,
 ) -> Result<Login, Failure> {
+    if let Some(refusal) = connection.identity.refusal {
+        // Only a new connection sees a reloaded list.
+        connection.drain();
+        return Err(Cause::Denied.refusal(refusal.to_string()));
+    }
     let router = &connection.service.router;
     let authorizer = router.authorizer();
     if !authorizer.config.authenticates {

@@ -82,6 +82,7 @@ impl Connection {
             peer,
             principal: Principal::Anonymous(peer.ip()),
             is_peer: false,
+            refusal: None,
         };
         let strangers = &service.router.node.routing.limits.strangers;
         let admission = strangers.arrive(peer.ip(), false);

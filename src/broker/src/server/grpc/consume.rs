@@ -120,8 +120,8 @@ fn pop_request(
     is_stuck: bool,
 ) -> Result<(PopRequest, Subscription), Status> {
     let queue = request.message_queue.as_ref();
-    let topic = status::topic(queue.and_then(|queue| queue.topic.as_ref()))?;
-    let group = status::group(request.group.as_ref())?;
+    let topic = status::topic(call.config(), queue.and_then(|queue| queue.topic.as_ref()))?;
+    let group = status::group(call.config(), request.group.as_ref())?;
     require(
         request.batch_size > 0,
         Code::BadRequest,
@@ -403,8 +403,15 @@ struct Names {
 }
 
 impl Names {
-    fn of(group: Option<&Resource>, topic: Option<&Resource>) -> Result<Names, Status> {
-        let (group, topic) = (status::group(group)?, status::topic(topic)?);
+    fn of(
+        call: &Call,
+        group: Option<&Resource>,
+        topic: Option<&Resource>,
+    ) -> Result<Names, Status> {
+        let (group, topic) = (
+            status::group(call.config(), group)?,
+            status::topic(call.config(), topic)?,
+        );
         Ok(Names { group, topic })
     }
 
@@ -439,7 +446,7 @@ pub(super) async fn acknowledge(
     call: &Call,
     request: grpc::AckMessageRequest,
 ) -> Result<grpc::AckMessageResponse, Status> {
-    let names = Names::of(request.group.as_ref(), request.topic.as_ref())?;
+    let names = Names::of(call, request.group.as_ref(), request.topic.as_ref())?;
     require(
         (1..=ACK_ENTRIES_MAX).contains(&request.entries.len()),
         Code::BadRequest,
@@ -493,7 +500,7 @@ pub(super) async fn change_invisible(
     request: grpc::ChangeInvisibleDurationRequest,
 ) -> Result<grpc::ChangeInvisibleDurationResponse, Status> {
     let change = async {
-        let names = Names::of(request.group.as_ref(), request.topic.as_ref())?;
+        let names = Names::of(call, request.group.as_ref(), request.topic.as_ref())?;
         let ms = invisible_ms(request.invisible_duration.as_ref(), 0)?;
         let mut handle = parse_handle(call, &request.receipt_handle)?;
         handle.expires_ms = call.node().log_time_ms() + ms;
@@ -515,7 +522,7 @@ pub(super) async fn dead_letter(
     call: &Call,
     request: grpc::ForwardMessageToDeadLetterQueueRequest,
 ) -> Result<grpc::ForwardMessageToDeadLetterQueueResponse, Status> {
-    let names = Names::of(request.group.as_ref(), request.topic.as_ref())?;
+    let names = Names::of(call, request.group.as_ref(), request.topic.as_ref())?;
     let message = names.message(&parse_handle(call, &request.receipt_handle)?);
     call.wait_for_command().await;
     acknowledged(call, ClientRequest::DeadLetter(DeadLetterRequest(message))).await?;

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
 use quorumlog_api::{MessageType, SendRequest, TypedSend};
+use quorumlog_config::GrpcConfig;
 use quorumlog_limits::Pacer;
 use quorumlog_protocol::grpc::{
     self, Code, Encoding, Message, Resource, Status, SystemProperties, Timestamp,
@@ -48,11 +49,11 @@ fn is_reserved(name: &str) -> bool {
 }
 
 /// The values that the conversion of a send depends on.
-pub(super) struct SendContext {
+pub(super) struct SendContext<'a> {
     /// Group wall time, in ms since the Unix epoch.
     pub now_ms: i64,
-    /// `maxDelayTimeMills`.
-    pub delay_max_ms: i64,
+    /// The settings of the gRPC port.
+    pub config: &'a GrpcConfig,
     /// `maxMessageSize`.
     pub body_bytes_max: usize,
     /// The born host of a message that has none.
@@ -60,8 +61,8 @@ pub(super) struct SendContext {
 }
 
 /// Checks a decompressed message, and converts it to a send without an idempotency key.
-pub(super) fn to_send(message: &Message, context: &SendContext) -> Result<SendRequest, Status> {
-    let topic = status::topic(message.topic.as_ref())?;
+pub(super) fn to_send(message: &Message, context: &SendContext<'_>) -> Result<SendRequest, Status> {
+    let topic = status::topic(context.config, message.topic.as_ref())?;
     let none = SystemProperties::default();
     let system = message.system_properties.as_ref().unwrap_or(&none);
     let body = message.body.clone();
@@ -164,7 +165,7 @@ fn check_user_fields(message: &Message, system: &SystemProperties) -> Result<(),
     )
 }
 
-fn check_system_fields(system: &SystemProperties, context: &SendContext) -> Result<(), Status> {
+fn check_system_fields(system: &SystemProperties, context: &SendContext<'_>) -> Result<(), Status> {
     let group = system.message_group();
     require(
         group.is_empty() || (is_name(group) && group.len() <= MESSAGE_GROUP_BYTES_MAX),
@@ -179,11 +180,11 @@ fn check_system_fields(system: &SystemProperties, context: &SendContext) -> Resu
     if system
         .delivery_timestamp
         .as_ref()
-        .is_some_and(|at| at.ms() > context.now_ms + context.delay_max_ms)
+        .is_some_and(|at| at.ms() > context.now_ms + context.config.delay_max_ms)
     {
         return Err(Code::IllegalDeliveryTime.because(format!(
             "delivery_timestamp is more than {} ms ahead (maxDelayTimeMills)",
-            context.delay_max_ms
+            context.config.delay_max_ms
         )));
     }
     let recovery = system.orphaned_transaction_recovery_duration.as_ref();
@@ -204,7 +205,7 @@ fn properties(
     system: &SystemProperties,
     topic: &str,
     born_ms: i64,
-    context: &SendContext,
+    context: &SendContext<'_>,
 ) -> String {
     let mut out = Vec::with_capacity(256);
     let mut push = |name: &str, value: &str| {

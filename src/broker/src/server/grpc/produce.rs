@@ -101,7 +101,7 @@ fn admit(call: &Call, messages: &[Message]) -> Result<(), Status> {
         "messages has more than 1024 entries: split the call",
     )?;
     let send = SendRequest {
-        topic: status::topic(messages[0].topic.as_ref())?.into(),
+        topic: status::topic(call.config(), messages[0].topic.as_ref())?.into(),
         ..SendRequest::default()
     };
     let results = &call.node().routing.stats.send_results;
@@ -116,7 +116,7 @@ fn convert(call: &Call, messages: &[Message]) -> Result<Vec<SendRequest>, Status
     let node = call.node();
     let context = SendContext {
         now_ms: node.wall_time_ms(),
-        delay_max_ms: node.config.grpc.delay_max_ms,
+        config: call.config(),
         body_bytes_max: node.config.message_bytes_max,
         peer: call.caller.address.ip().to_string(),
     };
@@ -288,7 +288,7 @@ pub(super) async fn end_transaction(
     call: &Call,
     request: EndTransactionRequest,
 ) -> Result<EndTransactionResponse, Status> {
-    status::topic(request.topic.as_ref())?;
+    status::topic(call.config(), request.topic.as_ref())?;
     let invalid = || {
         Code::InvalidTransactionId
             .because("transaction_id is not the id of a transaction of this broker")
@@ -311,7 +311,7 @@ pub(super) async fn recall(
     request: RecallMessageRequest,
 ) -> Result<RecallMessageResponse, Status> {
     let recall = RecallRequest {
-        topic: status::topic(request.topic.as_ref())?,
+        topic: status::topic(call.config(), request.topic.as_ref())?,
         handle: request.recall_handle,
     };
     // A gRPC client sends every recall to its access point. The relay is no write of this group, so

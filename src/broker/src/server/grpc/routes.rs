@@ -42,7 +42,7 @@ pub(super) async fn query_route(
     call: &Call,
     request: QueryRouteRequest,
 ) -> Result<QueryRouteResponse, Status> {
-    let topic = status::topic(request.topic.as_ref())?;
+    let topic = status::topic(call.config(), request.topic.as_ref())?;
     let layout = layout(call, &topic, None).await?;
     let types = accepted_types(call, &layout);
     let mut message_queues = Vec::new();
@@ -63,8 +63,13 @@ pub(super) async fn query_assignment(
     call: &Call,
     request: QueryAssignmentRequest,
 ) -> Result<QueryAssignmentResponse, Status> {
-    let topic = status::topic(request.topic.as_ref())?;
-    let layout = layout(call, &topic, Some(status::group(request.group.as_ref())?)).await?;
+    let topic = status::topic(call.config(), request.topic.as_ref())?;
+    let layout = layout(
+        call,
+        &topic,
+        Some(status::group(call.config(), request.group.as_ref())?),
+    )
+    .await?;
     let types = accepted_types(call, &layout);
     let mut assignments = Vec::new();
     for group in layout.groups.iter().filter(|group| group.read_queues > 0) {

@@ -1,6 +1,7 @@
 //! The status codes of refusals and invalid names. They follow RocketMQ's proxy.
 
 use quorumlog_api::{AckStatus, Cause, Failure};
+use quorumlog_config::GrpcConfig;
 use quorumlog_protocol::grpc::{Code, Resource, Status};
 use quorumlog_protocol::names;
 
@@ -94,9 +95,29 @@ pub(super) fn require(condition: bool, code: Code, why: &str) -> Result<(), Stat
     }
 }
 
+/// Checks that a client may use `namespace`. Namespaces do not isolate, so the operator must list
+/// those that may share the topics and groups.
+pub(super) fn check_namespace(config: &GrpcConfig, namespace: &str) -> Result<(), Status> {
+    if namespace.is_empty() || config.shared_namespaces.contains(namespace) {
+        return Ok(());
+    }
+    Err(Code::BadRequest.because(format!(
+        "the namespace {namespace:.64} is refused, because all namespaces would share the same topics and \
+         groups. Remove it from the client, or list it in grpcSharedNamespaces on every node"
+    )))
+}
+
+fn name_of<'a>(config: &GrpcConfig, resource: Option<&'a Resource>) -> Result<&'a str, Status> {
+    let Some(resource) = resource else {
+        return Ok("");
+    };
+    check_namespace(config, &resource.resource_namespace)?;
+    Ok(&resource.name)
+}
+
 /// Returns the name in the field `topic`, if clients may use it.
-pub(super) fn topic(resource: Option<&Resource>) -> Result<String, Status> {
-    let name = resource.map_or("", |topic| &topic.name);
+pub(super) fn topic(config: &GrpcConfig, resource: Option<&Resource>) -> Result<String, Status> {
+    let name = name_of(config, resource)?;
     names::check_topic(name).map_err(|why| Code::IllegalTopic.because(format!("topic: {why}")))?;
     require(
         !names::is_system_topic(name),
@@ -107,8 +128,8 @@ pub(super) fn topic(resource: Option<&Resource>) -> Result<String, Status> {
 }
 
 /// Returns the name in the field `group`, if clients may use it.
-pub(super) fn group(resource: Option<&Resource>) -> Result<String, Status> {
-    let name = resource.map_or("", |group| &group.name);
+pub(super) fn group(config: &GrpcConfig, resource: Option<&Resource>) -> Result<String, Status> {
+    let name = name_of(config, resource)?;
     let code = Code::IllegalConsumerGroup;
     names::check_group(name).map_err(|why| code.because(format!("group: {why}")))?;
     require(

@@ -145,7 +145,7 @@ async fn complete(call: &Call, mut settings: Settings) -> Result<Settings, Statu
             let topics = publishing
                 .topics
                 .iter()
-                .map(|topic| status::topic(Some(topic)));
+                .map(|topic| status::topic(call.config(), Some(topic)));
             let topics: Vec<_> = topics.collect::<Result<_, _>>()?;
             call.register(|client| {
                 topics
@@ -220,10 +220,13 @@ async fn subscribe(
     wanted: &grpc::Subscription,
     is_push: bool,
 ) -> Result<SubscriptionGroupConfig, Status> {
-    let (node, group) = (call.node(), status::group(wanted.group.as_ref())?);
+    let (node, group) = (
+        call.node(),
+        status::group(call.config(), wanted.group.as_ref())?,
+    );
     let mut subscriptions = Vec::new();
     for entry in &wanted.subscriptions {
-        let topic = status::topic(entry.topic.as_ref())?;
+        let topic = status::topic(call.config(), entry.topic.as_ref())?;
         subscriptions.push(subscription(topic, entry.expression.as_ref(), node));
     }
     call.register(|client| client.join(&group, is_push).clone_from(&subscriptions))
@@ -315,7 +318,7 @@ pub(super) async fn heartbeat(
         call.register(|_| {}).await?;
     } else {
         let is_push = is_push(request.client_type())?;
-        let group = status::group(request.group.as_ref())?;
+        let group = status::group(call.config(), request.group.as_ref())?;
         call.register(|client| _ = client.join(&group, is_push))
             .await?;
     }
@@ -327,7 +330,10 @@ pub(super) async fn terminate(
     request: grpc::NotifyClientTerminationRequest,
 ) -> Result<grpc::NotifyClientTerminationResponse, Status> {
     if let Some(group) = request.group.filter(|group| !group.name.is_empty()) {
-        let (group, client_id) = (status::group(Some(&group))?, call.client_id.clone());
+        let (group, client_id) = (
+            status::group(call.config(), Some(&group))?,
+            call.client_id.clone(),
+        );
         let leaving = UnregisterRequest {
             client_id: client_id.clone(),
             producer_group: None,

@@ -148,6 +148,7 @@ impl Client {
             peer: ([127, 0, 0, 1], 4000).into(),
             principal: Principal::Admin,
             is_peer: false,
+            refusal: None,
         };
         Arc::new(Client::of(identity, &limits.buffers))
     }

@@ -1,7 +1,8 @@
 //! Request routing and access control for the HTTP port.
 //!
 //! The `Host` header is checked to prevent DNS rebinding. With authentication, every path except
-//! the health probes needs a login, and the probes state no details.
+//! the health probes needs a login, and the probes state no details. A machine that the node does
+//! not serve gets only those probes and `/metrics`.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +15,8 @@ use hyper::{Method, Request, Response, StatusCode, header};
 use quorumlog_api::{Caller, Reason, reasons};
 use quorumlog_client::status::{GroupReport, State};
 use quorumlog_client::tls::{Accepted, Acceptor, Transport};
-use quorumlog_config::WebConfig;
+use quorumlog_config::{Config, WebConfig};
+use quorumlog_raft::Group;
 use quorumlog_runtime::env::PeerStream;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -32,6 +34,7 @@ use crate::handlers::Node;
 use crate::handlers::status::report;
 use crate::handlers::status::witness::Witness;
 use crate::routing::stats::metrics::Metrics;
+use crate::server::gateway::check_address;
 use crate::server::witness::{NO_CLIENTS, NO_USERS};
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -83,6 +86,7 @@ const STATE_PATHS: [&str; 8] = [
     "/page/matches",
     "/page/tracking",
 ];
+const STARTING: &str = "starting: this node is reading its log or waiting for its peers";
 const DRILL_BYTES_MAX: u64 = 8 << 20;
 
 /// A content type and a body, or an error status and its message.
@@ -201,6 +205,38 @@ impl Site {
         Ok(())
     }
 
+    /// Returns the reloaded configuration and the group, once the node or the witness has started.
+    fn attached(&self) -> Option<(Arc<Config>, &Group)> {
+        let of_node = self
+            .node
+            .get()
+            .map(|node| (&node.loaded, &node.routing.group));
+        let of_witness = self
+            .witness
+            .get()
+            .map(|witness| (&witness.loaded, &witness.group));
+        let (loaded, group) = of_node.or(of_witness)?;
+        Some((loaded.borrow().clone(), group))
+    }
+
+    /// Checks that the node serves the visitor's address.
+    async fn check_visitor(
+        &self,
+        visitor: Visitor,
+        path: &str,
+    ) -> Result<(), (StatusCode, Reason)> {
+        match self.attached() {
+            Some((config, group)) => {
+                let checked =
+                    check_address(&config.access, Some(group), visitor.address.ip()).await;
+                checked.map_err(|why| (StatusCode::FORBIDDEN, reasons::other(why.to_string())))
+            }
+            // The files of the page contain no data, and show that the node is starting.
+            None if FILES.iter().any(|file| file.0 == path) => Ok(()),
+            None => Err(unavailable(STARTING)),
+        }
+    }
+
     /// Answers a request if its visitor may see the answer.
     async fn guarded(&self, request: &Request<()>, visitor: Visitor, slot: &Slot) -> Answer {
         self.admit(request)?;
@@ -212,7 +248,16 @@ impl Site {
         }
         let lacks_tls = visitor.transport == Transport::Plain && !self.tls.accepts_plain();
         let needs_login = self.keys.needs_login && !visitor.is_node;
-        if PROBE_PATHS.contains(&request.uri().path()) && (lacks_tls || needs_login) {
+        let path = request.uri().path();
+        // A probe must not wait for the DNS lookup that could identify a member.
+        let is_unlisted = || {
+            let ip = visitor.address.ip().to_canonical();
+            !visitor.is_node
+                && self
+                    .attached()
+                    .is_some_and(|(config, _)| !config.access.serves(ip))
+        };
+        if PROBE_PATHS.contains(&path) && (lacks_tls || needs_login || is_unlisted()) {
             return match self.route(request, Caller::NODE).await {
                 Ok((kind, text)) if text == UNLISTED => Ok((kind, text)),
                 Ok(_) => Ok((TEXT, "ok\n".into())),
@@ -222,6 +267,9 @@ impl Site {
         if lacks_tls {
             let why = "tls.server.mode is enforcing: use https";
             return Err((StatusCode::FORBIDDEN, reasons::other(why)));
+        }
+        if !visitor.is_node && !MONITORING_PATHS.contains(&path) {
+            self.check_visitor(visitor, path).await?;
         }
         if !needs_login {
             slot.admit();
@@ -249,12 +297,9 @@ impl Site {
     /// Returns whether `dLegerPeers` lacks the node `name`. A replaced machine must then not
     /// take the group address.
     fn omits_peer(&self, name: &str) -> bool {
-        let of_witness = self.witness.get().map(|witness| &witness.loaded);
-        let loaded = self.node.get().map(|node| &node.loaded).or(of_witness);
-        loaded
+        self.attached()
             .zip(quorumlog_config::node_id(name))
-            .is_some_and(|(loaded, id)| {
-                let config = loaded.borrow();
+            .is_some_and(|((config, _), id)| {
                 config.is_dledger_voter() && !config.group.peers.contains_key(&id)
             })
     }
@@ -272,9 +317,7 @@ impl Site {
             return Ok((TEXT, if is_unlisted { UNLISTED } else { "alive\n" }.into()));
         }
         let node = self.node.get().cloned();
-        let node = node.ok_or_else(|| {
-            unavailable("starting: this node is reading its log or waiting for its peers")
-        })?;
+        let node = node.ok_or_else(|| unavailable(STARTING))?;
         if STATE_PATHS.contains(&path)
             && let Err(reason) = node.routing.verdict().local_reads
         {

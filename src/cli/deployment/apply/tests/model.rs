@@ -187,6 +187,7 @@ impl Model {
     fn reload(&mut self, name: &str) {
         self.host(name).facts.remove(&Fact::AwaitsReload);
         let file = Config::parse(self.hosts[name].file(BROKER_CONF), name).unwrap();
+        assert_eq!(file.reach.check(), Ok(()));
         let process = self.processes.get_mut(name).expect("the node runs");
         process.config = process.config.reloaded(&file).unwrap();
         process.settings = process.config.compared_values();

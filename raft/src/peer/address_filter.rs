@@ -24,8 +24,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const LOGGED_MAX: usize = 16;
 
 /// Decides which IP addresses may connect to the peer port.
-pub(super) struct AddressFilter {
-    whitelist: Arc<RwLock<Vec<IpNet>>>,
+pub(crate) struct AddressFilter {
+    whitelist: RwLock<Vec<IpNet>>,
     net: Arc<dyn Net>,
     /// The last successful lookup of each member that is addressed by host name.
     resolved: Mutex<BTreeMap<String, Vec<IpAddr>>>,
@@ -36,9 +36,9 @@ pub(super) struct AddressFilter {
 }
 
 impl AddressFilter {
-    pub(super) fn new(whitelist: Arc<RwLock<Vec<IpNet>>>, net: Arc<dyn Net>) -> AddressFilter {
+    pub(crate) fn new(whitelist: Vec<IpNet>, net: Arc<dyn Net>) -> AddressFilter {
         AddressFilter {
-            whitelist,
+            whitelist: whitelist.into(),
             net,
             resolved: Mutex::default(),
             next_lookup: Instant::now().into(),
@@ -46,9 +46,14 @@ impl AddressFilter {
         }
     }
 
+    /// Replaces the whitelist, for new connections.
+    pub(crate) fn set_whitelist(&self, networks: Vec<IpNet>) {
+        *self.whitelist.write() = networks;
+    }
+
     /// Returns whether `ip` may connect, and logs a rejection. `members` holds the `host:port`
     /// addresses of the group's nodes. Only an unknown caller waits for DNS.
-    pub(super) async fn accepts(&self, ip: IpAddr, members: &[String]) -> bool {
+    pub(crate) async fn accepts(&self, ip: IpAddr, members: &[String]) -> bool {
         // A dual-stack socket reports IPv4 callers as IPv4-mapped IPv6 addresses.
         let ip = ip.to_canonical();
         if self.is_member(ip, members)
@@ -57,8 +62,7 @@ impl AddressFilter {
         {
             return true;
         }
-        self.resolve(members).await;
-        let is_member = self.is_member(ip, members);
+        let is_member = self.finds_member(ip, members).await;
         if !is_member && self.should_log(ip) {
             tracing::warn!(
                 "rejected a connection from {ip} on the peer port: no node of the group has this \
@@ -66,6 +70,15 @@ impl AddressFilter {
             );
         }
         is_member
+    }
+
+    /// Returns whether one of the `members` has the canonical address `ip`. Only a miss waits for
+    /// DNS.
+    pub(crate) async fn finds_member(&self, ip: IpAddr, members: &[String]) -> bool {
+        if !self.is_member(ip, members) {
+            self.resolve(members).await;
+        }
+        self.is_member(ip, members)
     }
 
     fn is_member(&self, ip: IpAddr, members: &[String]) -> bool {
@@ -98,7 +111,7 @@ impl AddressFilter {
     }
 
     /// Returns whether a rejection of `ip` may be logged now.
-    pub(super) fn should_log(&self, ip: IpAddr) -> bool {
+    pub(crate) fn should_log(&self, ip: IpAddr) -> bool {
         let (since, logged) = &mut *self.logged.lock();
         if since.elapsed() >= LOG_INTERVAL {
             *since = Instant::now();
@@ -154,7 +167,7 @@ mod tests {
     #[tokio::test]
     async fn accepts_only_this_machine_the_members_and_the_whitelist() {
         let whitelist = vec!["10.1.0.0/16".parse().unwrap()];
-        let filter = AddressFilter::new(Arc::new(whitelist.into()), Arc::new(Dns::default()));
+        let filter = AddressFilter::new(whitelist, Arc::new(Dns::default()));
         let members = ["10.0.0.2:1", "[fd00::2]:1", ""].map(String::from);
         for (caller, expected) in [
             ("127.0.0.2", true),
@@ -177,7 +190,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_miss_resolves_names_again_at_a_limited_rate() {
         let dns = Arc::new(Dns::default());
-        let filter = AddressFilter::new(Arc::default(), dns.clone());
+        let filter = AddressFilter::new(Vec::new(), dns.clone());
         let members = ["n1.mq:1".to_string()];
         let accepts = async |caller| filter.accepts(caller, &members).await;
         let (old, new) = (ip("10.0.0.2"), ip("10.0.0.3"));
