@@ -45,10 +45,10 @@ class Host(Machine):
     def quorumlog(self, words, **options):
         return run(*self.inside, self.program, *words.split(), **options)
 
-    def sends_and_reads(self, server="127.0.0.1:9876"):
-        patiently(lambda: self.quorumlog(f"topic create orders -n {server}"))
-        patiently(lambda: self.quorumlog(f"send orders parcel -n {server}"))
-        wait_for_text(lambda: self.quorumlog(f"read orders -n {server}"), "parcel")
+    def sends_and_reads(self, topic="orders"):
+        patiently(lambda: self.quorumlog(f"topic create {topic}"))
+        patiently(lambda: self.quorumlog(f"send {topic} parcel"))
+        wait_for_text(lambda: self.quorumlog(f"read {topic}"), "parcel")
 
     def ports(self):
         """Returns the ports at which any process listens, on any address."""
@@ -73,7 +73,10 @@ def assert_closed(host):
 def query_route_by_grpc(ip, out):
     """Returns the bytes of the response to a query for the route of `orders`."""
     request = out / "request"
-    request.write_bytes(b"\0\0\0\0\x0a\x0a\x08\x12\x06orders")
+    topic = b"\x0a\x08\x12\x06orders"
+    # The access point is the domain name `a` with the port 1.
+    message = topic + b"\x12\x09\x08\x03\x12\x05\x0a\x01a\x10\x01"
+    request.write_bytes(len(message).to_bytes(5) + message)
     options = "--silent --noproxy * --http2-prior-knowledge -H x-mq-client-id:c".split()
     options += ["-H", "content-type:application/grpc", "--data-binary", f"@{request}"]
     url = f"http://{ip}:8081/apache.rocketmq.v2.MessagingService/QueryRoute"
@@ -130,9 +133,9 @@ def test_a_node_that_has_served_other_machines_does_not_move_to_loopback(host):
     node.stop()
     node = host.start("node", "serve", "-c", "/dev/null")
     assert node.process.wait(60) == 1
-    matches(node.output(), f"has served at {host.ip}:10911.*clientWhitelist=.*bindAddress=")
+    matches(node.output(), f"has served at {host.ip}:10911.*clientWhitelist=")
     host.start("node", "serve", "-c", "/dev/null", bindAddress="127.0.0.1")
-    host.sends_and_reads()
+    host.sends_and_reads("returns")
 
 
 @pytest.mark.parametrize("mode", [dledger, controller])

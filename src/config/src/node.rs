@@ -236,7 +236,7 @@ impl Config {
     pub fn exposures(&self) -> Vec<String> {
         let peer = self.peer_listen();
         self.security.exposures(
-            &self.access,
+            self.access.is_open(),
             !self.bind_address.is_loopback(),
             !is_loopback(&peer) && !peer.ends_with(":0"),
             self.web.as_ref().is_some_and(|web| !is_loopback(&web.host)),

@@ -8,7 +8,9 @@ use quorumlog_raft::log::identity_of;
 use crate::common::prelude::*;
 
 const TOPIC: &str = "moved";
-const BROKER: &str = "brokerName=broker-a\nlistenPort=LISTEN\nstorePathRootDir=STORE\n";
+/// With the list, a broker listens on all addresses, so the test reaches it at 127.0.0.1.
+const BROKER: &str =
+    "brokerName=broker-a\nlistenPort=LISTEN\nstorePathRootDir=STORE\nclientWhitelist=127.0.0.1\n";
 const VOTERS: usize = 3;
 
 #[derive(Clone, Copy)]

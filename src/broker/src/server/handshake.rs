@@ -8,7 +8,7 @@ use quorumlog_api::{Principal, next_id};
 use quorumlog_client::tls::{Acceptor, Transport};
 use quorumlog_limits::{Admission, LogRateLimit};
 use quorumlog_runtime::env::ClientSocket;
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::time::{Instant, timeout_at};
 
 use super::gateway::{Gateway, Unlisted, check_address};
@@ -83,6 +83,10 @@ async fn negotiate(
     if protocol == Protocol::RemotingOrProbe
         && probe::serve(&mut read, &mut socket.write).await.ok()?
     {
+        return None;
+    }
+    // The health check of a load balancer sends nothing, and must not be logged as a refusal.
+    if read.fill_buf().await.ok()?.is_empty() {
         return None;
     }
     let why = match Acceptor::transport(&mut read).await.ok()? {
@@ -226,7 +230,7 @@ mod tests {
         let access = Config::parse(keys, "test").unwrap().access;
         let gateway = Gateway::for_test(access, Arc::new(Limits::new(&Default::default())));
         let socket = ClientSocket {
-            read: Box::new(std::io::Cursor::new(first.to_string())),
+            read: Box::new(std::io::Cursor::new(format!("{first}{FRAME}"))),
             write: Box::new(tokio::io::sink()),
             peer: SocketAddr::new(from.parse().unwrap(), 4000),
             descriptor: None,

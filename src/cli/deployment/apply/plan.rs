@@ -608,7 +608,8 @@ impl<'a> Planner<'a> {
         let started_with = properties(&self.hosts[&node.host].started_with);
         let mut keys = node.config.reloaded_keys();
         keys.retain(|key| *key != "namesrvAddr" || started_with.contains_key(*key));
-        // Without the list, the file is valid only with logins, which take effect at a restart.
+        // Without the list, the file is valid only with client certificates or logins. They take
+        // effect at a restart.
         keys.retain(|key| *key != "clientWhitelist" || !node.config.access.clients.is_empty());
         keys
     }

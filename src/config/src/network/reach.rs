@@ -22,15 +22,16 @@ const HOST_KEYS: [&str; 8] = [
 ];
 const NETWORK_KEYS: [&str; 3] = ["adminWhitelist", "peerWhitelist", "proxyProtocolFrom"];
 
-/// The lines with which an operator says whom a server serves.
+/// The lines with which an operator says whom a server serves. `bindAddress=127.0.0.1` is not among
+/// them, because routes could then name an address at which the node does not listen.
 pub const CLIENT_CHOICES: &str =
     "Add one of these lines (docs/guides/deployment.md#access-control):
   # Serve these machines. Write the addresses or networks of your applications:
   clientWhitelist=10.0.0.0/24
   # Serve every machine that can connect, as RocketMQ does:
   clientWhitelist=0.0.0.0/0;::/0
-  # Serve only this machine:
-  bindAddress=127.0.0.1
+  # Serve only this machine and its group:
+  clientWhitelist=127.0.0.1
 To require logins instead, see docs/guides/security.md";
 
 /// The operator's decision about the machines that a server serves.
@@ -66,7 +67,7 @@ impl Reach {
             Some(key) if !source.flag("witness")? => {
                 let problem = "involves other machines, but nothing states which of them may send \
                                and read messages";
-                Reach::Undecided(source.invalid(key, problem, &choices(key)))
+                Reach::Undecided(source.invalid(key, problem, CLIENT_CHOICES))
             }
             _ => Reach::Chosen,
         })
@@ -101,15 +102,6 @@ impl Reach {
              serve other machines, list them in clientWhitelist \
              (docs/guides/deployment.md#access-control)",
         )
-    }
-}
-
-/// Returns the choices for a configuration in which `key` involves other machines.
-fn choices(key: &str) -> String {
-    match key {
-        // `bindAddress` does not apply to the HTTP port.
-        "metricsPromExporterHost" => CLIENT_CHOICES.replace("bindAddress", key),
-        _ => CLIENT_CHOICES.to_string(),
     }
 }
 

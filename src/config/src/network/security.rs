@@ -7,8 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorumlog_protocol::access::{Credentials, Secret, Users, password};
 
+use super::security_dir;
 use super::tls::{self, ClientTlsConfig, ServerTlsConfig, TlsMode};
-use super::{Access, security_dir};
 use crate::keys::{ACCESS_CLASSES, is_read, is_secret};
 use crate::properties::variables::Variables;
 use crate::read::{ConfigError, Source, read_file};
@@ -296,15 +296,15 @@ impl SecurityConfig {
     }
 
     /// Returns the warnings for a node whose ports listen on other addresses than loopback.
+    /// `is_open` states whether it serves every machine without a login.
     pub(crate) fn exposures(
         &self,
-        access: &Access,
+        is_open: bool,
         clients: bool,
         peers: bool,
         web: bool,
     ) -> Vec<String> {
         let enforces_tls = self.server_tls.mode == TlsMode::Enforcing;
-        let is_open = access.is_open();
         let warnings = [
             (
                 clients && is_open,

@@ -143,7 +143,8 @@ fn the_configuration_reference_is_up_to_date() {
 fn setting_a_key_to_its_documented_default_changes_nothing() {
     // These fields show which keys the file contains.
     let parse = |text: &str| {
-        let mut config = Config::parse(text, "b.conf").unwrap();
+        let text = format!("{text}\nclientWhitelist=10.0.0.0/8");
+        let mut config = Config::parse(&text, "b.conf").unwrap();
         (config.warnings, config.durability_settings) = (Vec::new(), Vec::new());
         (config.requests_write_fronts, config.grpc.is_required) = (false, false);
         config

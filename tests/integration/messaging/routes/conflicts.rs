@@ -24,7 +24,9 @@ async fn until_health(node: SocketAddr, state: &str, text: &str) {
 
 #[apply(simulated)]
 async fn groups_with_one_group_address_are_degraded_until_it_is_changed() {
-    let file = |name| single("c", name) + "\nbrokerGroupAddress=balancer.example:1";
+    let file = |name| {
+        single("c", name) + "\nclientWhitelist=127.0.0.1\nbrokerGroupAddress=balancer.example:1"
+    };
     let mut brokers = Pair::of_files(vec![file("a"), file("b")]).await;
     for (at, other) in ["b", "a"].into_iter().enumerate() {
         let text = format!("group {other} also has brokerGroupAddress=balancer.example:1");

@@ -46,7 +46,7 @@ const fn ms(ms: u64) -> Duration {
 fn parse(lines: &str) -> Config {
     let text = format!(
         "brokerIP1=127.0.0.1\nbindAddress=127.0.0.1\nmetricsExporterType=DISABLE\n\
-         storePathRootDir={DIR}\ndiskReserveBytes=0\n{lines}"
+         storePathRootDir={DIR}\ndiskReserveBytes=0\nclientWhitelist=0.0.0.0/0;::/0\n{lines}"
     );
     let mut config = Config::parse(&text, "test.conf").unwrap();
     config.segment_bytes = 1 << 20;

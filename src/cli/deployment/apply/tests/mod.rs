@@ -212,23 +212,12 @@ fn a_whitelist_a_backup_and_a_certificate_need_no_restart() {
 }
 
 #[test]
-fn a_client_whitelist_is_added_by_a_reload() {
+fn a_client_whitelist_needs_no_restart() {
     let mut site = Site::running();
     site.set("clientWhitelist: 10.9.9.9");
     site.complete_after_each_kill("", &[]);
     site.edit("clientWhitelist: 10.9.9.9", "");
     site.complete_after_each_kill("", &[]);
-}
-
-#[test]
-fn logins_replace_the_client_whitelist_in_one_change() {
-    let mut site = Site::running();
-    let keys = "clientWhitelist: 10.9.9.9, authenticationEnabled: false";
-    site.set(keys);
-    site.apply("").unwrap();
-    site.edit(keys, "");
-    site.apply("").unwrap();
-    site.assert_done();
 }
 
 #[test]
