@@ -2,16 +2,19 @@
 
 import json
 import os
+import re
 import shutil
 import tomllib
 
 import pytest
 import yaml
 
-from harness import ROOT
+from harness import ROOT, admin
+from harness.containers import Container
+from harness.groups import NO_DISK_LIMITS
 from harness.processes import run
-from harness.waiting import matches
-from ops.helm.chart import CHART, SMALL, VALUES
+from harness.waiting import matches, patiently
+from ops.helm.chart import CHART, SMALL, VALUES, commands
 
 SECURE = dict(security=dict(enabled=True))
 LISTED = dict(clientWhitelist="10.244.0.0/16")
@@ -142,6 +145,35 @@ def test_without_logins_every_pod_proves_the_cluster_secret():
         assert names["QUORUMLOG_LOCALADMINENABLED"] == "false"
         folder = os.path.dirname(names["QUORUMLOG_CLUSTERSECRETFILE"])
         assert folder in [mount["mountPath"] for mount in container["volumeMounts"]]
+
+
+def test_the_documented_commands_have_admin_rights_and_a_sidecar_has_none(network, groups, out):
+    def start(kind, name, ip):
+        [container] = objects[kind, name]["spec"]["template"]["spec"]["containers"]
+        known = {"n$(POD_INDEX)": "n0", "$(POD_IP)": ip}
+        values = {each["name"]: each["value"] for each in container["env"] if "value" in each}
+        values = {name: known.get(value, value) for name, value in values.items()}
+        values["QUORUMLOG_POD_NAMESPACE"] = "shop"
+        mounts = {
+            "/var/lib/quorumlog": out / "store",
+            "/run/secrets/quorumlog/cluster.secret": groups.secret(),
+        }
+        return Container(network, name, ip, [groups.binary, *container["args"]], values, mounts)
+
+    objects = render(group(voters=1) | dict(config=LISTED | NO_DISK_LIMITS))
+    node = start("StatefulSet", "mq-a", "10.0.0.1")
+    patiently(lambda: node.quorumlog("status"))
+    documented = re.findall(r"exec \S+ -- quorumlog (.*)", commands("Install")[1])
+    assert any("topic create" in words for words in documented)
+    for words in documented:
+        node.quorumlog(words)
+    with node.machine.entered():
+        assert "adminWhitelist" in admin.error_of(admin.create_topic, "127.0.0.1:10911", "other")
+    assert "clientWhitelist" in admin.error_of(admin.route, f"{node.ip}:9876", "orders")
+    # The guard's address is not listed either.
+    objects = render(group())
+    guard = start("Deployment", "mq-a-guard", "10.0.0.2")
+    guard.quorumlog(f"status --broker {node.ip}:10911")
 
 
 @pytest.mark.parametrize("values", [{}, SECURE, dict(recovery="a")])

@@ -1,16 +1,22 @@
 //! Malicious admin requests (R8): commands that would modify files, and names that are
 //! file paths.
 
+use quorumlog_drills::cluster::Network;
 use quorumlog_drills::wire::Topic;
 
 use super::neighbour::Neighbour;
 use crate::scenario::prelude::*;
 
+/// The address of the client without admin rights.
+const STRANGER: &str = "203.0.113.9";
 /// Topic for a message that is not recorded in the history.
 const KEYS_TOPIC: &str = "keys";
 
 pub async fn malicious_commands(run: &mut Run) -> Result {
-    run.start(run.setup()).await?;
+    // The stranger must be served, or it would not reach the checks of admin rights.
+    let clients = format!("{}/24;{STRANGER}", Network::CLIENTS);
+    run.start(run.setup().with("clientWhitelist", &clients))
+        .await?;
     run.cluster.create_topic(KEYS_TOPIC, 1).await?;
     let leader = run.cluster.leader().await?;
     let neighbour = Neighbour::start(run, leader).await?;
@@ -47,7 +53,7 @@ pub async fn malicious_commands(run: &mut Run) -> Result {
 /// header names another machine.
 async fn connect_as_stranger(to: SocketAddr) -> Result<Connection> {
     let (read, mut write) = TcpStream::connect(to).await?.into_split();
-    let header = format!("PROXY TCP4 203.0.113.9 {} 40000 {}\r\n", to.ip(), to.port());
+    let header = format!("PROXY TCP4 {STRANGER} {} 40000 {}\r\n", to.ip(), to.port());
     write.write_all(header.as_bytes()).await?;
     Ok(Connection::over(read, write, to, CLIENT_LIMIT))
 }
