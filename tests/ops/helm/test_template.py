@@ -2,23 +2,27 @@
 
 import json
 import os
+import re
 import shutil
 import tomllib
 
 import pytest
 import yaml
 
-from harness import ROOT
+from harness import ROOT, admin
+from harness.containers import Container
+from harness.groups import NO_DISK_LIMITS
 from harness.processes import run
-from harness.waiting import matches
-from ops.helm.chart import CHART, SMALL, VALUES
+from harness.waiting import matches, patiently
+from ops.helm.chart import CHART, SMALL, VALUES, commands
 
 SECURE = dict(security=dict(enabled=True))
+LISTED = dict(clientWhitelist="10.244.0.0/16")
 EXTERNAL = dict(host="mq.example.com")
 
 
 def template(values, release="mq", status=0):
-    text = json.dumps(dict(image=dict(repository="quorumlog")) | values)
+    text = json.dumps(dict(image=dict(repository="quorumlog"), config=LISTED) | values)
     return run(
         "helm", "template", release, CHART, "-n", "shop", "-f", "-", input=text, status=status
     )
@@ -44,7 +48,8 @@ def external(**values):
 
 
 def test_the_chart_passes_helm_lint_and_has_the_version_of_the_program():
-    for values in ["--set=image.repository=quorumlog", f"--values={SMALL},{VALUES}"]:
+    least = "--set=image.repository=quorumlog,security.enabled=true"
+    for values in [least, f"--values={SMALL},{VALUES}"]:
         run("helm", "lint", "--strict", CHART, values)
     version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
@@ -55,6 +60,8 @@ def test_the_chart_passes_helm_lint_and_has_the_version_of_the_program():
     ("values", "reason"),
     [
         (dict(image={}), "Set image.repository"),
+        (dict(config={}), "Set config.clientWhitelist"),
+        (SECURE | dict(config=dict(authenticationEnabled=False)), "Set config.clientWhitelist"),
         (dict(security=dict(enable=True)), "enable.* not allowed"),
         (group(voters=2), "voters.*must be one of"),
         (group(voters=5, witness=True), "Set voters to 3"),
@@ -92,7 +99,7 @@ def test_unusual_values_are_accepted():
 
 
 def test_a_group_overrides_the_common_keys_and_numbers_keep_their_digits():
-    common = dict(config=dict(slaveReadEnable=True, fileReservedBytes=2**40))
+    common = dict(config=LISTED | dict(slaveReadEnable=True, fileReservedBytes=2**40))
     found = variables(render(common | group(config=dict(slave_read_enable=False))))
     assert found["QUORUMLOG_SLAVEREADENABLE"] == "false"
     assert found["QUORUMLOG_FILERESERVEDBYTES"] == "1099511627776"
@@ -104,7 +111,7 @@ def test_a_pod_sizes_itself_by_its_request_unless_it_has_a_limit_or_the_key():
 
     assert size({}) == dict(resourceFieldRef=dict(resource="requests.memory"))
     assert size(dict(data=dict(resources=dict(limits=dict(memory="4Gi"))))) is None
-    assert size(dict(config=dict(machineMemoryBytes=2**30))) == "1073741824"
+    assert size(dict(config=LISTED | dict(machineMemoryBytes=2**30))) == "1073741824"
 
 
 def test_values_add_containers_to_a_pod():
@@ -128,6 +135,45 @@ def containers_of(objects):
         spec = each["spec"].get("jobTemplate", each)["spec"]
         if "template" in spec:
             yield spec["template"]["spec"]["containers"][0]
+
+
+def test_without_logins_every_pod_proves_the_cluster_secret():
+    objects = render(group(witness=True) | dict(backup=dict(claimName="backups")))
+    for container in containers_of(objects):
+        names = {each["name"]: each.get("value") for each in container["env"]}
+        assert len(names) == len(container["env"])
+        assert names["QUORUMLOG_LOCALADMINENABLED"] == "false"
+        folder = os.path.dirname(names["QUORUMLOG_CLUSTERSECRETFILE"])
+        assert folder in [mount["mountPath"] for mount in container["volumeMounts"]]
+
+
+def test_the_documented_commands_have_admin_rights_and_a_sidecar_has_none(network, groups, out):
+    def start(kind, name, ip):
+        [container] = objects[kind, name]["spec"]["template"]["spec"]["containers"]
+        known = {"n$(POD_INDEX)": "n0", "$(POD_IP)": ip}
+        values = {each["name"]: each["value"] for each in container["env"] if "value" in each}
+        values = {name: known.get(value, value) for name, value in values.items()}
+        values["QUORUMLOG_POD_NAMESPACE"] = "shop"
+        mounts = {
+            "/var/lib/quorumlog": out / "store",
+            "/run/secrets/quorumlog/cluster.secret": groups.secret(),
+        }
+        return Container(network, name, ip, [groups.binary, *container["args"]], values, mounts)
+
+    objects = render(group(voters=1) | dict(config=LISTED | NO_DISK_LIMITS))
+    node = start("StatefulSet", "mq-a", "10.0.0.1")
+    patiently(lambda: node.quorumlog("status"))
+    documented = re.findall(r"exec \S+ -- quorumlog (.*)", commands("Install")[1])
+    assert any("topic create" in words for words in documented)
+    for words in documented:
+        node.quorumlog(words)
+    with node.machine.entered():
+        assert "adminWhitelist" in admin.error_of(admin.create_topic, "127.0.0.1:10911", "other")
+    assert "clientWhitelist" in admin.error_of(admin.route, f"{node.ip}:9876", "orders")
+    # The guard's address is not listed either.
+    objects = render(group())
+    guard = start("Deployment", "mq-a-guard", "10.0.0.2")
+    guard.quorumlog(f"status --broker {node.ip}:10911")
 
 
 @pytest.mark.parametrize("values", [{}, SECURE, dict(recovery="a")])

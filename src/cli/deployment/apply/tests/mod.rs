@@ -212,6 +212,15 @@ fn a_whitelist_a_backup_and_a_certificate_need_no_restart() {
 }
 
 #[test]
+fn a_client_whitelist_needs_no_restart() {
+    let mut site = Site::running();
+    site.set("clientWhitelist: 10.9.9.9");
+    site.complete_after_each_kill("", &[]);
+    site.edit("clientWhitelist: 10.9.9.9", "");
+    site.complete_after_each_kill("", &[]);
+}
+
+#[test]
 fn a_key_that_locks_out_the_admin_reaches_one_node_and_can_be_restored() {
     for (name, restarted) in [("adminWhitelist", &[][..]), ("proxyProtocolFrom", &[N0])] {
         let mut site = Site::running();
