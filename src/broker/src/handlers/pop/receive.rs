@@ -240,7 +240,7 @@ fn filter_of(node: &Pops, args: &PopRequest) -> Result<Filter, Failure> {
     Ok(node.clients.filter_of_pop(args, own))
 }
 
-/// Adds a request to the line of those that can take the same messages.
+/// Adds a request to the wait queue of the requests that can take the same messages.
 fn enter<'a>(node: &'a Pops, request: &Request, source: &PopSource) -> QueueClaim<'a> {
     let filter = match &request.body {
         ClientRequest::Pop(pop) => expression_hash(&pop.expression_type, &pop.expression),

@@ -101,7 +101,7 @@ async fn round(node: &Proposing<Pops>) -> Result<bool, Failure> {
     let now_ms = node.log_time_ms();
     for mut due in node.store.due_retries(now_ms, PIPELINE.messages_max) {
         // On a full disk, only the copies that retention waits for are written. A group that
-        // holds the log also needs those that `pop::rounds` cannot replace.
+        // holds the log also needs the copies that `pop::rounds` cannot replace.
         let DueRetries { group, topic, .. } = &due;
         let is_holder = has_headroom && node.routing.may_hold_the_log(group);
         let is_orderly = node.store.is_popped_in_order(group, topic, due.queue);

@@ -234,6 +234,9 @@ pub(super) async fn skip_unmatched(
     holders: &[Holder],
     end: Position,
 ) -> bool {
+    if !agreement::exists(node) {
+        return false;
+    }
     let _turn = node.skipped.turn.lock().await;
     let log = |error: &Failure| tracing::debug!(%error, "cannot skip unmatched messages");
     let mut skips = Vec::new();

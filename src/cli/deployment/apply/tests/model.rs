@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use quorumlog_client::ClientError;
 use quorumlog_client::status::placement::may_stop;
-use quorumlog_client::status::{GroupReport, Member, NodeReport, State};
+use quorumlog_client::status::{GroupReport, Member, NodeReport, RetentionLimits, State};
 use quorumlog_client::tls::Validity;
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
@@ -60,6 +60,8 @@ pub struct Model {
     pub hidden: BTreeSet<String>,
     /// The disk usage of each host, in percent.
     pub disk_usage: BTreeMap<String, u8>,
+    /// Whether the nodes report that disk usage forces deletions.
+    pub deletes_forcibly: bool,
     pub locked_by_other: Option<String>,
     /// Whether the admin's password differs from that of the folder.
     pub has_other_password: bool,
@@ -325,6 +327,11 @@ impl Model {
                 refuses: self
                     .is_full(&group.voters[name])
                     .then(|| "disk full".into()),
+                deletes_forcibly: self.deletes_forcibly,
+                retention: self.deletes_forcibly.then_some(RetentionLimits {
+                    force_enabled: true,
+                    ..RetentionLimits::KEEP_ALL
+                }),
                 since_quorum_ms: Some(0),
                 reaches: self.running(group).into_iter().cloned().collect(),
                 replicas: group.voters.keys().map(replica).collect(),

@@ -111,6 +111,18 @@ fn a_backup_that_comes_with_the_upgrade_starts_after_it() {
 }
 
 #[test]
+fn an_upgrade_that_would_fill_the_disks_needs_the_printed_setting() {
+    let mut site = Site::running();
+    site.pretend(PREVIOUS);
+    site.model.deletes_forcibly = true;
+    site.use_package(CURRENT);
+    site.assert_refused("", "add `cleanFileForciblyEnable: true`");
+    site.set("cleanFileForciblyEnable: true");
+    site.apply("--allow-deletion").unwrap();
+    site.assert_done();
+}
+
+#[test]
 fn a_package_that_is_too_old_is_refused() {
     let mut site = Site::running();
     site.use_package("1.2.0-1");
