@@ -27,12 +27,14 @@ pub enum Filter {
 }
 
 /// The filters of the members that share the offsets of a topic. None of them is a dispute itself.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Dispute {
     /// The filter of the reading member. If that member is unknown, each filter that it may have.
     pub own: Vec<Filter>,
     /// The filters of the other members.
     pub others: Vec<Filter>,
+    /// The verdict about a message that no member matches.
+    unwanted: Verdict,
 }
 
 /// The effect of a message on a read.
@@ -58,7 +60,7 @@ impl Dispute {
         } else if self.all().any(takes) {
             Verdict::Stop
         } else {
-            Verdict::Skip
+            self.unwanted
         }
     }
 }
@@ -78,6 +80,35 @@ pub fn lists_tag(expression: &str, tag: Option<&str>) -> bool {
 }
 
 impl Filter {
+    /// Returns the filter of a member that shares its offsets. See [`Dispute`].
+    pub fn disputed(own: Vec<Filter>, others: Vec<Filter>) -> Filter {
+        let unwanted = Verdict::Skip;
+        Filter::Disputed(
+            Dispute {
+                own,
+                others,
+                unwanted,
+            }
+            .into(),
+        )
+    }
+
+    /// Returns the filter for the retries of a pop. A retry has matched once, so none is skipped. It
+    /// is left to a member that matches, because the Java client acknowledges any other message.
+    pub fn for_retries(&self) -> Filter {
+        let Filter::Disputed(dispute) = self else {
+            return Filter::All;
+        };
+        let unwanted = Verdict::Take;
+        Filter::Disputed(
+            Dispute {
+                unwanted,
+                ..Dispute::clone(dispute)
+            }
+            .into(),
+        )
+    }
+
     /// Compiles a tag expression. `*` and the empty string match every message. Otherwise the
     /// expression is split at `||`, each tag is trimmed, and blank tags are dropped.
     ///
@@ -164,7 +195,7 @@ mod tests {
             (&["A"], &["TAGS = 'B'"], [Take, Stop, Skip]),
         ] {
             let [own, others] = [own, others].map(|all| all.iter().copied().map(parse).collect());
-            let filter = Filter::Disputed(Dispute { own, others }.into());
+            let filter = Filter::disputed(own, others);
             let of =
                 |tag| filter.by_properties(Properties(format!("TAGS\x01{tag}\x02").as_bytes()));
             assert_eq!(["A", "B", "C"].map(of), expected, "{filter:?}");

@@ -219,6 +219,35 @@ async fn a_pop_leaves_a_message_to_the_member_that_matches_it() {
     }
 }
 
+/// The Java client acknowledges a popped message that its own tags do not match.
+#[apply(simulated)]
+async fn a_retry_waits_for_a_member_that_matches_it() {
+    let cluster = Setup::single().start("t", 1).await;
+    let narrow = join(&cluster, 0, "A", 1).await;
+    let wide = join(&cluster, 0, "A || B", 2).await;
+    send(&cluster, "B").await;
+    let fail = Frame::pop("g", "t", 32, SECOND).with("initMode", 0);
+    let failed = wide.connections[0].request(fail).await.unwrap().popped("g");
+    assert_eq!(failed.unwrap().len(), 1);
+    assert_eq!(narrow.pop("A").await, "", "a skipped retry");
+    assert_eq!(wide.pop("A || B").await, "B");
+}
+
+#[apply(simulated)]
+async fn a_pull_before_the_first_heartbeat_skips_nothing_by_the_filter_of_another_member() {
+    let cluster = Setup::single().start("t", 1).await;
+    let _narrow = join(&cluster, 0, "A", 2).await;
+    send(&cluster, "AB").await;
+    let connections = vec![cluster.connect(0).await];
+    let wide = Member {
+        connections,
+        at: 0,
+        version: 1,
+    };
+    let (keys, next) = wide.pull(0).await;
+    assert_eq!(keys.len() as i64, next, "a skipped message");
+}
+
 /// A gRPC client sends its heartbeats to only one node, and the leader serves its pops.
 #[apply(simulated)]
 async fn grpc_members_at_different_followers_skip_nothing() {

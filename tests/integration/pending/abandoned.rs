@@ -79,6 +79,19 @@ async fn a_resumption_by_the_first_copy_ends_the_wait_of_the_letter() {
             (json!(1), vec![])
         );
     }
+    let delete = Frame::request(request::DELETE_SUBSCRIPTIONGROUP).with("cleanOffset", true);
+    call_ok(&to, delete.with("groupName", TRANSACTION_GROUP)).await;
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(letters(&to).await.len(), 0, "settled letters have returned");
+
+    resolve(&to, "abandon").await.unwrap();
+    to.delete_topic(TOPIC).await.unwrap();
+    let resend = Frame::request(request::RESEND_DEAD_LETTERS).with("group", TRANSACTION_GROUP);
+    let resend = resend.with("offsets", &letters(&to).await[0]["offset"]);
+    assert_eq!(
+        (code_of(&to, resend).await, letters(&to).await.len()),
+        (1, 1)
+    );
     let forged = Message::new(TRANSACTION_DLQ_TOPIC, 0, "forged", "body");
     assert_eq!(
         try_send(&to, forged.with_property("REAL_TOPIC", TOPIC))

@@ -99,8 +99,8 @@ impl Reach {
     pub fn notice(&self) -> Option<&'static str> {
         (*self == Reach::ThisMachine).then_some(
             "listening only on loopback, because the configuration names no other machine. To \
-             serve other machines, list them in clientWhitelist \
-             (docs/guides/deployment.md#access-control)",
+             serve other machines, list them in clientWhitelist, and remove any loopback \
+             address from brokerIP1 (docs/guides/deployment.md#access-control)",
         )
     }
 }

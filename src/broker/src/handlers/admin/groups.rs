@@ -106,7 +106,8 @@ fn delete(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
         .unwrap_or(false);
     let command = Command::DeleteGroup {
         name: name.clone(),
-        with_offsets,
+        // Without its offset, all retained abandoned transactions would become dead letters again.
+        with_offsets: with_offsets && name != names::TRANSACTION_GROUP,
     };
     protection::admit(&node.retention, &name, None, command.into()).map(Prepared::Write)
 }

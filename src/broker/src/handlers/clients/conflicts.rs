@@ -7,15 +7,20 @@
 
 use std::sync::Arc;
 
-use quorumlog_api::{PopRequest, PullRequest};
+use quorumlog_api::{Language, PopRequest, PullRequest};
 use quorumlog_protocol::attributes::{FILTER_CONFLICT, SKIP};
-use quorumlog_protocol::filter::{Dispute, Filter};
+use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::names::{is_retry_topic, is_system_group};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::Clients;
 use super::subscription::{SubscriptionData, compile, expression_hash, is_by_tag, own_expression};
 use crate::routing::request::Request;
+
+/// Returns whether the client filters the messages of a pull again.
+fn checks_tags(request: &Request, pull: &PullRequest) -> bool {
+    request.caller.sdk.language == Language::JAVA && is_by_tag(&pull.expression_type)
+}
 
 impl Clients {
     /// Returns whether the members of a group wait for each other in a topic.
@@ -57,13 +62,33 @@ impl Clients {
         };
         match (sides.is_broadcasting, own.len()) {
             (true, 1) => own.remove(0),
-            // The client checks the tags again.
-            (true, _) if is_by_tag(&pull.expression_type) => Filter::All,
+            (true, _) if checks_tags(request, pull) => Filter::All,
             (true, _) | (false, 0) => usual,
-            (false, _) => {
-                let others = self.compiled(&sides.others);
-                Filter::Disputed(Dispute { own, others }.into())
-            }
+            (false, _) => Filter::disputed(own, self.compiled(&sides.others)),
+        }
+    }
+
+    /// Returns the filter of a pull in a group whose known members all have the filter `usual`.
+    ///
+    /// After a restart, a member can pull before its first heartbeat. It may want more than `usual`
+    /// matches, so its pull skips nothing.
+    pub fn filter_in_agreement(
+        &self,
+        request: &Request,
+        pull: &PullRequest,
+        usual: Filter,
+    ) -> Filter {
+        let is_unannounced = || {
+            let mut channel = request.channel.iter();
+            channel.any(|channel| !self.registry.is_registered(channel.id(), &pull.group, true))
+        };
+        let is_known = usual == Filter::All || own_expression(pull).is_some() || !is_unannounced();
+        if is_known || !self.waits(&pull.group, &pull.topic) {
+            usual
+        } else if checks_tags(request, pull) {
+            Filter::All
+        } else {
+            Filter::disputed(vec![usual], vec![Filter::All])
         }
     }
 
@@ -78,8 +103,7 @@ impl Clients {
         if others.is_empty() || !self.waits(group, topic) {
             return own;
         }
-        let own = vec![own];
-        Filter::Disputed(Dispute { own, others }.into())
+        Filter::disputed(vec![own], others)
     }
 
     /// Returns each group and topic in which members wait for each other, sorted. With `only`, the

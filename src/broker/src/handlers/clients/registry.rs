@@ -102,6 +102,7 @@ impl Registry {
                 channel: channel.cloned(),
                 caller: *caller,
                 renewed: now,
+                is_guessed: false,
             })
         };
         let charge = |bytes| self.quota.record(caller.owner(), bytes);

@@ -433,7 +433,7 @@ impl<'a> Plan<'a> {
         (queue, Available::From { offset, count })
     }
 
-    /// Describes a read of a queue. A retry has matched once, so it is not filtered again.
+    /// Describes a read of a queue.
     fn queue_read(
         &self,
         queue: PopQueue,
@@ -443,7 +443,7 @@ impl<'a> Plan<'a> {
     ) -> QueueRead {
         let filter = match queue {
             PopQueue::Topic(_) => filter.clone(),
-            PopQueue::Retry => Filter::All,
+            PopQueue::Retry => filter.for_retries(),
         };
         let (topic, queue) = self.locate(queue);
         QueueRead {

@@ -267,7 +267,7 @@ fn plan(node: &Pulls, pull: &PullRequest, request: &Request) -> Result<Plan, Fai
     })?;
     let filter = match registered.has_conflict {
         true => node.clients.filter_in_conflict(request, pull, filter),
-        false => filter,
+        false => node.clients.filter_in_agreement(request, pull, filter),
     };
     Ok(Plan {
         group,

@@ -166,12 +166,17 @@ impl<'a> Group<'a> {
             keys: hot.keys.map(String::from),
             tag: hot.tags.map(String::from),
             stored_ms: record.store_ms(),
-            obstacle: origin
-                .and_then(|origin| self.destination(origin))
-                .err()
-                .filter(|_| of_transaction.is_none())
-                .map(|why| why.to_string()),
+            obstacle: match of_transaction {
+                Some(topic) => self.check_topic(topic).err(),
+                None => origin.and_then(|origin| self.destination(origin)).err(),
+            }
+            .map(|why| why.to_string()),
         }
+    }
+
+    /// Checks that the commit of a transaction could deliver its message.
+    fn check_topic(&self, topic: &str) -> Result<(), Obstacle> {
+        self.node.store.has_topic(topic).ok_or(Obstacle::NoTopic)
     }
 
     fn origin_of<'r>(&self, record: &Record<'r>) -> Result<&'r str, Obstacle> {
@@ -207,12 +212,13 @@ impl<'a> Group<'a> {
 
     /// Builds the operation that resends a dead letter. An abandoned transaction is opened again.
     fn resend(&self, message: &Bytes) -> Result<Write, Failure> {
+        let refusal = |why: Obstacle| Cause::Failed.refusal(format!("cannot resend: {why}"));
         let Some(topic) = abandoned::destination(&Record::stored(message)) else {
-            let refusal = |why| Cause::Failed.refusal(format!("cannot resend: {why}"));
             return self.requeue(message).map_err(refusal);
         };
         self.node
             .check_message(&self.request.caller, topic, Actions::UPDATE)?;
+        self.check_topic(topic).map_err(refusal)?;
         abandoned::reopen(&self.node.pending, self.request, message, true)
     }
 

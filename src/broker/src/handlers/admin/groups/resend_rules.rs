@@ -17,6 +17,8 @@ pub(super) enum Obstacle {
     NoGroup,
     #[error("the message does not record its original topic. Purge it, or select other messages")]
     NoOrigin,
+    #[error("the topic of the transaction was deleted. Create it again, or purge the message")]
+    NoTopic,
     #[error(
         "the group consumes in order, and a resent message arrives after later messages. Add \
          --out-of-order if the application tolerates that"

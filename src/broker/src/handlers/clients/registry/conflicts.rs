@@ -54,9 +54,10 @@ impl Member {
     /// matches only a shared record, because a client port can recur in a connection to this node.
     fn has_sent(&self, request: &Request) -> bool {
         match &request.channel {
-            Some(channel) => self
-                .connections
-                .contains_key(&Location::Local(channel.id())),
+            Some(channel) => {
+                let known = self.connections.get(&Location::Local(channel.id()));
+                known.is_some_and(|connection| !connection.is_guessed)
+            }
             None => self.connections.values().any(|connection| {
                 connection.channel.is_none() && connection.caller.address == request.caller.address
             }),
@@ -65,6 +66,21 @@ impl Member {
 }
 
 impl Registry {
+    /// Records that a connection may belong to another member, whose filter can be narrower. Its next
+    /// heartbeat ends that doubt.
+    pub(super) fn mark_guessed(&self, connection: u64, group: &str, client: &str) {
+        let mut state = self.state.write();
+        let member = state
+            .consumers
+            .get_mut(group)
+            .and_then(|group| group.members.get_mut(client));
+        if let Some(known) =
+            member.and_then(|member| member.connections.get_mut(&Location::Local(connection)))
+        {
+            known.is_guessed = true;
+        }
+    }
+
     /// Returns the subscriptions of the sender of a pull, whose subscription has `version`, and of
     /// the other members. Examines each member of the group.
     pub fn sides_of_pull(&self, name: &str, topic: &str, request: &Request, version: i64) -> Sides {

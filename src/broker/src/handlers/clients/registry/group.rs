@@ -104,6 +104,8 @@ pub(super) struct MemberConnection {
     /// The sender of the latest heartbeat.
     pub caller: Caller,
     pub renewed: Instant,
+    /// Whether the connection was matched to the member without a heartbeat.
+    pub is_guessed: bool,
 }
 
 /// A topic stays subscribed while at least one member subscribes to it. RocketMQ instead applies

@@ -232,6 +232,7 @@ impl SharedMembers {
                     .is_ok()
             {
                 entry.matched.push(Local(channel.id()));
+                self.clients.mark_guessed(channel.id(), &key.0, &key.1);
             }
         }
     }
