@@ -32,12 +32,21 @@ fn local_members(node: &Clients, request: &Request) -> Outcome {
     {
         return Ok(ClientResponse::Consumers(Vec::new()));
     }
-    let members = node.registry.members(group);
+    let members = own_members(node, group);
     if members.is_empty() {
         let remark = format!("no consumer for this group, {}", truncate_for_remark(group));
         return Err(Cause::ClientNotFound.refusal(remark));
     }
     Ok(ClientResponse::Consumers(members))
+}
+
+/// Without a group address, a shared record only protects a filter. The record outlives a client
+/// that fails together with its node, and must not keep that client's queues and messages.
+fn own_members(node: &Clients, group: &str) -> Vec<String> {
+    match node.config.group_address {
+        Some(_) => node.registry.members(group),
+        None => node.registry.local_members(group),
+    }
 }
 
 fn merge(responses: Vec<ClientResponse>) -> ClientResponse {
@@ -66,6 +75,6 @@ pub(crate) async fn all_members(node: &Clients, caller: Caller, group: &str) -> 
     });
     let list = Request::new(body, caller, Instant::now());
     let mut responses = node.routing.ask_others(&list).await;
-    responses.push(ClientResponse::Consumers(node.registry.members(group)));
+    responses.push(ClientResponse::Consumers(own_members(node, group)));
     union(responses)
 }

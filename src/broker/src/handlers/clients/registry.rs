@@ -242,6 +242,16 @@ impl Registry {
         group.map_or_else(Vec::new, |group| group.members.keys().cloned().collect())
     }
 
+    /// Like [`Self::members`], but without those that this node knows only from a shared record.
+    pub fn local_members(&self, group: &str) -> Vec<String> {
+        let state = self.state.read();
+        let group = state.consumers.get(group).into_iter();
+        let is_local = |location: &Location| matches!(location, Location::Local(_));
+        let members = group.flat_map(|group| &group.members);
+        let local = members.filter(|(_, member)| member.connections.keys().any(is_local));
+        local.map(|(id, _)| id.clone()).collect()
+    }
+
     /// Returns this node's registration of a group's subscription to a topic.
     pub fn registered(&self, group: &str, topic: &str) -> Registered {
         let state = self.state.read();
