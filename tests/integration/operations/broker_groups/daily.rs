@@ -17,9 +17,11 @@ async fn two_groups(brokers: &mut Deployment) -> Shell {
     let shell = Shell::of(brokers.name_server);
     shell.until("status", 0, &["2 of 2 broker groups"]).await;
     let script = "topic create t --queues 2 --message-type fifo | 0 | on a, b
-        send t one two -q 1 -k key --broker-name b | 0 |
-        read t -g g --count 1 --broker-name b | 0 | one";
+        send t one two -q 1 -k key --broker-name b | 0 |";
     play(&shell, script).await;
+    // In its first second, a new topic takes over the readers of the other broker groups.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    play(&shell, "read t -g g --count 1 --broker-name b | 0 | one").await;
     shell
 }
 
