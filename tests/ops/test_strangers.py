@@ -70,17 +70,42 @@ def assert_closed(host):
             socket.create_connection((host.ip, port), 10)
 
 
-def query_route_by_grpc(ip, out):
-    """Returns the bytes of the response to a query for the route of `orders`."""
-    request = out / "request"
-    topic = b"\x0a\x08\x12\x06orders"
+def query_route_by_grpc(ip):
+    """Returns the data of the response to a query for the route of `orders`.
+
+    A refusal comes with a GOAWAY frame, and curl 7.88 then sometimes reports a partial transfer.
+    """
+    data, headers, settings, end_stream, end_headers = 0, 1, 4, 1, 4
+
+    def frame(kind, flags, stream, payload):
+        return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+    fields = {
+        b":method": b"POST",
+        b":scheme": b"http",
+        b":path": b"/apache.rocketmq.v2.MessagingService/QueryRoute",
+        b":authority": ip.encode(),
+        b"content-type": b"application/grpc",
+        b"x-mq-client-id": b"c",
+    }
+    block = b"".join(b"\0%c%b%c%b" % (len(k), k, len(v), v) for k, v in fields.items())
     # The access point is the domain name `a` with the port 1.
-    message = topic + b"\x12\x09\x08\x03\x12\x05\x0a\x01a\x10\x01"
-    request.write_bytes(len(message).to_bytes(5) + message)
-    options = "--silent --noproxy * --http2-prior-knowledge -H x-mq-client-id:c".split()
-    options += ["-H", "content-type:application/grpc", "--data-binary", f"@{request}"]
-    url = f"http://{ip}:8081/apache.rocketmq.v2.MessagingService/QueryRoute"
-    return run("curl", *options, "--output", "-", url)
+    message = b"\x0a\x08\x12\x06orders\x12\x09\x08\x03\x12\x05\x0a\x01a\x10\x01"
+    with socket.create_connection((ip, 8081), 10) as client, client.makefile("rb") as frames:
+        client.sendall(
+            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+            + frame(settings, 0, 0, b"")
+            + frame(headers, end_headers, 1, block)
+            + frame(data, end_stream, 1, len(message).to_bytes(5) + message)
+        )
+        response = b""
+        while True:
+            head = frames.read(9)
+            assert len(head) == 9, f"the connection closed after {response}"
+            payload = frames.read(int.from_bytes(head[:3]))
+            response += payload if head[3] == data else b""
+            if head[3] in (data, headers) and head[4] & end_stream:
+                return response.decode(errors="replace")
 
 
 @pytest.mark.parametrize("file", ["/dev/null", ROOT / "conf/single.conf"], ids=["empty", "single"])
@@ -155,7 +180,7 @@ def test_the_list_covers_every_port_and_follows_a_reload(network, groups, mode):
 
     def assert_served():
         assert not any(errors())
-        assert "broker-a" in query_route_by_grpc(node.ip, network.out)
+        assert "broker-a" in query_route_by_grpc(node.ip)
         assert "broker-a" in web.get(node.url("status.json"))
         assert is_controller_served() == (mode is controller)
 
@@ -165,7 +190,7 @@ def test_the_list_covers_every_port_and_follows_a_reload(network, groups, mode):
     assert all(REFUSAL in error for error in errors())
     assert REFUSAL in admin.error_of(admin.send, node.address, "orders")
     assert REFUSAL in admin.error_of(admin.call, node.address, GET_CONFIG)
-    assert REFUSAL in query_route_by_grpc(node.ip, network.out)
+    assert REFUSAL in query_route_by_grpc(node.ip)
     assert REFUSAL in quorumlog("status -n", node.address_of("names"), status=None)
     for path in ["", "status.json", "page/now", "page/topics", "page/queue?topic=orders"]:
         assert REFUSAL in web.get(node.url(path), 403)
