@@ -56,7 +56,8 @@ const QUEUE_TIME: Duration = Duration::from_millis(300);
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(600);
 const NARROW_IN_FLIGHT_MIN: usize = 128 << 10;
 /// A write without room is refused some time before its deadline, so that it cannot expire in
-/// flight. During an overload, the time rises to a multiple of the measured latency.
+/// flight. During an overload, the time rises to a multiple of the latency, because a broken pass
+/// sends its writes again.
 pub(super) const TRANSIT_TIME: Duration = Duration::from_millis(800);
 const TRANSIT_TIME_MAX: Duration = Duration::from_millis(2200);
 const TRANSIT_FACTOR: f64 = 2.0;
@@ -279,7 +280,8 @@ impl Path {
         // expiry, whose time shows only the deadline.
         let shows_queue = |sample: &Sample| sample.bytes > 0 && self.is_overloaded(now);
         let sample = self.valid_sample(now).filter(shows_queue);
-        let latency = sample.map(|sample| sample.latency);
+        // The bytes in flight grow until they need `QUEUE_TIME_MAX`, however fast the sample was.
+        let latency = sample.map(|sample| sample.latency.max(QUEUE_TIME_MAX));
         let time = latency.unwrap_or_default().mul_f64(TRANSIT_FACTOR);
         time.clamp(TRANSIT_TIME, TRANSIT_TIME_MAX)
     }
