@@ -197,6 +197,8 @@ registry! {
     ProtectionIgnored = "protection-ignored";
     /// Retention deletes the unread messages of a consumer group with default settings.
     ReadersIgnored = "readers-ignored";
+    /// Retention does not ask the other broker groups for the readers of a topic.
+    OtherReadersIgnored = "other-readers-ignored";
     /// A reader whose offsets a trim has passed counts as abandoned.
     OvertakenReaderAbandoned = "overtaken-reader-abandoned";
     /// The leader skips unmatched messages as soon as the members of the moment agree.

@@ -202,6 +202,32 @@ impl Store {
         Ok(rows.map(|row| (row.queue, row.end())).collect())
     }
 
+    /// Returns the topics that retention has never trimmed, and whose first message is in the sealed
+    /// segments within `positions`. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
+    pub fn topics_beginning_in(
+        &self,
+        positions: Range<Position>,
+    ) -> Result<Vec<String>, StoreError> {
+        let before = self.queue_ends_at(positions.start)?;
+        let after = self.queue_ends_at(positions.end)?;
+        let begins = |topic: &Topic| {
+            let reaches = |ends| {
+                let mut queues = topic.queues.iter();
+                queues.any(|(id, queue)| passes(ends, ((topic.incarnation, *id), queue.min)))
+            };
+            let mut queues = topic.queues.values();
+            queues.all(|queue| queue.min == queue.begin) && reaches(&after) && !reaches(&before)
+        };
+        // The state is locked for one topic at a time, so that apply continues.
+        let mut names = self.topic_names();
+        names.retain(|name| self.shared.read().topics.by_name(name).is_some_and(begins));
+        Ok(names)
+    }
+
     /// Returns whether a group has an offset in any queue of `topic`.
     pub fn has_offsets(&self, group: &str, topic: &str) -> bool {
         let state = self.shared.read();

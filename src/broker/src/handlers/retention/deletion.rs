@@ -22,7 +22,7 @@ use super::effect::is_purged;
 use super::fence::Ticket;
 use super::hindrance::Hindrance;
 use super::limits::CommonLimits;
-use super::{Retention, agreement, holders, offsets};
+use super::{Retention, agreement, holders, new_topics, offsets};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::copy_forward::{self, Candidates, Planner};
@@ -162,6 +162,10 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     if is_requested || deletes_expired(keys, disk_percent, hour) {
         due.expired = expired(node, keys).await?;
     }
+    let asked = new_topics::before_trim(node, due.expired).await;
+    if asked.is_err() {
+        due.expired = 0;
+    }
     let before = node.store.trimmed();
     let mut target = Target::sparing_unread(node, keys, due).await?;
     if target.position < due.end() && agreement::exists(node) {
@@ -177,8 +181,9 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
         progress => progress,
     };
     let raised = offsets::raise_overtaken(node, keys.disposable_groups.clone()).await;
-    let progress = progress.and_then(|progress| raised.map(|()| progress));
-    if is_requested && (progress == Ok(Progress::Partial) || unreported.is_some()) {
+    let waits = asked.is_err() || unreported.is_some();
+    let progress = progress.and_then(|progress| raised.and(asked).map(|()| progress));
+    if is_requested && (progress == Ok(Progress::Partial) || waits) {
         node.expiry_requested.store(true, Ordering::Relaxed);
     }
     let position = node.store.trimmed();
@@ -504,7 +509,10 @@ pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Failure
             None => Cause::Failed.refusal(differs()),
         });
     }
-    let expired = expired(node, &keys).await?;
+    let mut expired = expired(node, &keys).await?;
+    if !new_topics::permits_trim(node, expired).await? {
+        expired = 0;
+    }
     let target = Target::sparing_unread(node, &keys, Due { expired, forced: 0 }).await?;
     let (command, _) = trim_command(node, &target, Room::NONE).await?;
     let busy = || Failure::Busy("a consumer group is being changed: retry".into());

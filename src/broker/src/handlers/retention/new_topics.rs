@@ -3,28 +3,45 @@
 //! `mqadmin updateTopic` adds a topic to another broker group, and producers then use its queues. A
 //! stopped consumer group has no offset there, so it would hold nothing, and could start at the end.
 //! The leader therefore asks the other groups for their readers, and stores the first offsets for
-//! them. Every node lists the new topics, so that the next leader completes that work.
+//! them. It asks at two times:
+//!
+//! 1. After the creation, so that a reader which returns starts at the first message. Every node
+//!    lists the new topics, so that the next leader completes that work.
+//! 2. Before the topic's first message is deleted. That follows from the stored state alone, so it
+//!    covers a restart, and a broker group that was missing at the first time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorumlog_api::Failure;
 use quorumlog_protocol::names::{group_of, is_system_topic};
-use quorumlog_raft::WriteKind;
+use quorumlog_raft::{Position, WriteKind};
+use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::Command;
 use tokio::time::{Instant, sleep};
 
 use super::{Retention, offsets};
 use crate::handlers::context::Proposing;
+use crate::handlers::context::errors::unreadable;
 use crate::handlers::naming::readers_elsewhere;
 use crate::handlers::pending::delivery::{self, PIPELINE};
 use crate::routing::write::Write;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The time for which a new topic waits for a leader, and for the responses of the other groups.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// The time for which a topic waits for a leader, and for the responses of the other groups. After
+/// this time, a name server has removed a group that has failed.
+const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Never returns.
+/// The progress of the questions that precede a trim.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Asked {
+    /// The end of the segments whose topics need no further question.
+    end: Position,
+    /// The term and the start of an unbroken series of missing responses.
+    failing_since: Option<(u64, Instant)>,
+}
+
+/// Asks for the readers of each topic that is created. Never returns.
 pub(super) async fn watch(node: Proposing<Retention>) {
     // The replay after a start creates the old topics again.
     _ = node
@@ -42,11 +59,7 @@ pub(super) async fn watch(node: Proposing<Retention>) {
             let new = node.blocking(move |store| store.topics_created_as(from..created));
             let mut new = new.await.unwrap_or_default();
             // A move creates its topics without write queues, and chooses the readers itself.
-            new.retain(|topic| {
-                topic.write_queues > 0
-                    && group_of(&topic.name).is_none()
-                    && !is_system_topic(&topic.name)
-            });
+            new.retain(|topic| topic.write_queues > 0 && is_shared(&topic.name));
             waiting.extend(
                 new.into_iter()
                     .map(|topic| (topic.name, Instant::now() + PATIENCE)),
@@ -55,24 +68,91 @@ pub(super) async fn watch(node: Proposing<Retention>) {
         for _ in 0..waiting.len() {
             let (topic, until) = waiting.pop_front().expect("the topics are counted");
             let leads = node.routing.accepts(WriteKind::State);
-            let result = match leads {
-                true => add_readers(&node, &topic).await,
-                false => Err(Failure::Busy("this node does not lead".into())),
-            };
-            match result {
-                Err(_) if Instant::now() < until => waiting.push_back((topic, until)),
-                Err(error) if leads => tracing::warn!(
-                    topic, %error,
-                    "the consumer groups that read this new topic in other broker groups hold its \
-                     messages here only after they have connected"
-                ),
-                _ => {}
+            if !(leads && add_readers(&node, &topic).await == Ok(true)) && Instant::now() < until {
+                waiting.push_back((topic, until));
             }
         }
     }
 }
 
-async fn add_readers(node: &Proposing<Retention>, topic: &str) -> Result<(), Failure> {
+/// Adds the readers of the topics whose first message is before the position `expired`.
+///
+/// # Errors
+///
+/// Fails while the deletion of those messages must wait.
+pub(super) async fn before_trim(
+    node: &Proposing<Retention>,
+    expired: Position,
+) -> Result<(), Failure> {
+    let term = node.routing.group.view().borrow().term;
+    let has_waited = || {
+        let failing = &mut node.asked.lock().failing_since;
+        failing.take_if(|(then, _)| *then != term);
+        failing.get_or_insert((term, Instant::now())).1.elapsed() >= PATIENCE
+    };
+    let mut unanswered = None;
+    for topic in unasked(node, expired).await? {
+        if !add_readers(node, &topic).await? {
+            unanswered = Some(topic);
+            if has_waited() {
+                break;
+            }
+        }
+    }
+    if let Some(topic) = unanswered {
+        let why = format!(
+            "a name server or another broker group has not named the readers of the topic {topic}"
+        );
+        if !has_waited() {
+            return Err(Failure::Busy(why));
+        }
+        tracing::warn!("{why}, so only the consumer groups with an offset here hold its messages");
+    }
+    let mut asked = node.asked.lock();
+    (asked.end, asked.failing_since) = (asked.end.max(expired), None);
+    Ok(())
+}
+
+/// Returns whether a trim up to the position `expired` needs no call of [`before_trim`].
+pub(super) async fn permits_trim(node: &Retention, expired: Position) -> Result<bool, Failure> {
+    for topic in unasked(node, expired).await? {
+        let (writes, is_complete) = missing_offsets(node, &topic).await;
+        if !is_complete || !writes.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn unasked(node: &Retention, expired: Position) -> Result<Vec<String>, Failure> {
+    let positions = node.store.trimmed().max(node.asked.lock().end)..expired;
+    if positions.is_empty() || sabotage::on(Sabotage::OtherReadersIgnored) {
+        return Ok(Vec::new());
+    }
+    let topics = node.blocking(move |store| store.topics_beginning_in(positions));
+    let mut topics = topics.await?.map_err(unreadable)?;
+    topics.retain(|topic| is_shared(topic));
+    Ok(topics)
+}
+
+/// Returns whether a reader of `topic` in one broker group must read it in all of them.
+fn is_shared(topic: &str) -> bool {
+    group_of(topic).is_none() && !is_system_topic(topic)
+}
+
+/// Returns whether all other broker groups have responded.
+async fn add_readers(node: &Proposing<Retention>, topic: &str) -> Result<bool, Failure> {
+    let (mut writes, is_complete) = missing_offsets(node, topic).await;
+    while !writes.is_empty() {
+        let some = writes.split_off(writes.len().saturating_sub(PIPELINE.messages_max));
+        delivery::deliver(node, some).await?;
+    }
+    Ok(is_complete)
+}
+
+/// Returns the writes that start the readers of the other broker groups at the first message, and
+/// whether all of those groups have responded.
+async fn missing_offsets(node: &Retention, topic: &str) -> (Vec<Write>, bool) {
     let (groups, is_complete) = readers_elsewhere(&node.naming, topic).await;
     let count = node
         .store
@@ -81,17 +161,16 @@ async fn add_readers(node: &Proposing<Retention>, topic: &str) -> Result<(), Fai
     // A group with an offset has chosen its start.
     let groups = groups
         .iter()
-        .filter(|group| !node.store.has_offsets(group, topic));
-    let groups: Vec<_> = groups
-        .filter_map(|group| node.group_or_new(group).ok())
-        .collect();
-    for some in groups.chunks(PIPELINE.messages_max) {
-        let writes = some.iter().map(|group| Write {
-            first: vec![Command::EnsureGroup(group.clone())],
-            ..offsets::start_at_first(&node.store, &group.name, topic, 0..count).into()
-        });
-        delivery::deliver(node, writes.collect()).await?;
-    }
-    is_complete
-        .ok_or_else(|| Failure::Busy("a name server or a broker group does not respond".into()))
+        .filter(|group| count > 0 && !node.store.has_offsets(group, topic));
+    let groups = groups.filter_map(|group| node.group_or_new(group).ok());
+    let writes = groups.map(|group| {
+        let start = offsets::start_at_first(&node.store, &group.name, topic, 0..count);
+        Write {
+            first: vec![Command::EnsureGroup(group)],
+            // A trim waits for these offsets, so a full disk accepts them.
+            kind: WriteKind::Reclaim,
+            ..start.into()
+        }
+    });
+    (writes.collect(), is_complete)
 }

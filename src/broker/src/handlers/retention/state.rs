@@ -12,6 +12,7 @@ use super::effect::EffectWatch;
 use super::fence::Fence;
 use super::hindrance::Hindrance;
 use super::limits::VoterLimits;
+use super::new_topics::Asked;
 use super::skipped::Skipped;
 use super::streaks::{Key, Streak};
 use crate::handlers::clients::Clients;
@@ -35,6 +36,7 @@ pub(crate) struct Retention {
     /// The filters of the groups that lag. Only the leader has any.
     pub(super) streaks: Mutex<BTreeMap<Key, Streak>>,
     pub(super) skipped: Skipped,
+    pub(super) asked: Mutex<Asked>,
     /// The result of the latest round, if this node leads.
     pub(super) hindrance: RwLock<Option<Hindrance>>,
 }
@@ -57,6 +59,7 @@ impl Retention {
             has_protected: Notify::new(),
             streaks: Mutex::default(),
             skipped: Skipped::default(),
+            asked: Mutex::default(),
             hindrance: RwLock::default(),
             context,
             clients,
