@@ -22,20 +22,10 @@ struct Member {
 
 impl Member {
     async fn join(cluster: &Cluster, at: usize, model: &str, filter: &str, version: i64) -> Member {
-        let kind = if filter.contains('=') { "SQL92" } else { "TAG" };
-        let heartbeat = json!({"clientID": filter, "consumerDataSet": [{"groupName": "g",
-            "consumeType": "CONSUME_PASSIVELY", "messageModel": model,
-            "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET", "subscriptionDataSet": [
-                {"topic": "t", "expressionType": kind, "subString": filter, "subVersion": version},
-                {"topic": "%RETRY%g", "subString": "*", "subVersion": version}]}]});
         let mut connections = Vec::new();
         for node in 0..cluster.len() {
             let to = cluster.connect(node).await.with_timeout(2 * POLL);
-            call_ok(
-                &to,
-                Frame::request(code::HEARTBEAT).with_body(heartbeat.to_string()),
-            )
-            .await;
+            call_ok(&to, heartbeat(model, filter, version)).await;
             connections.push(to);
         }
         Member {
@@ -73,6 +63,16 @@ impl Member {
                 .collect::<Vec<_>>(),
         )
     }
+}
+
+fn heartbeat(model: &str, filter: &str, version: i64) -> Frame {
+    let kind = if filter.contains('=') { "SQL92" } else { "TAG" };
+    let heartbeat = json!({"clientID": filter, "consumerDataSet": [{"groupName": "g",
+        "consumeType": "CONSUME_PASSIVELY", "messageModel": model,
+        "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET", "subscriptionDataSet": [
+            {"topic": "t", "expressionType": kind, "subString": filter, "subVersion": version},
+            {"topic": "%RETRY%g", "subString": "*", "subVersion": version}]}]});
+    Frame::request(code::HEARTBEAT).with_body(heartbeat.to_string())
 }
 
 async fn join(cluster: &Cluster, at: usize, filter: &str, version: i64) -> Member {
@@ -246,6 +246,31 @@ async fn a_pull_before_the_first_heartbeat_skips_nothing_by_the_filter_of_anothe
     };
     let (keys, next) = wide.pull(0).await;
     assert_eq!(keys.len() as i64, next, "a skipped message");
+}
+
+/// Behind a group address, a node matches a new connection to a member that has lost its own.
+#[apply(simulated)]
+async fn a_connection_that_is_taken_for_the_wider_member_skips_nothing() {
+    let setup = Setup::default().with("brokerGroupAddress", "balancer.example:10911");
+    let mut cluster = setup.start("t", 1).await;
+    let (at, dying) = (cluster.leader().await, cluster.followers().await[0]);
+    let (wide, first) = (cluster.connect(dying).await, cluster.connect(at).await);
+    call_ok(&wide, heartbeat("CLUSTERING", "A || B", 1)).await;
+    call_ok(&first, heartbeat("CLUSTERING", "A", 1)).await;
+    send(&cluster, "ABA").await;
+    cluster.kill(&[dying]);
+    sleep(3 * SECOND).await;
+
+    let second = cluster.connect(at).await;
+    let pull = async || {
+        let pulled = call_ok(&second, registered_pull("g", "t", "TAG")).await;
+        pulled.number("nextBeginOffset")
+    };
+    assert_eq!(pull().await, Some(1), "a skipped message");
+    call_ok(&second, heartbeat("CLUSTERING", "A", 1)).await;
+    assert_eq!(pull().await, Some(1), "a skipped message");
+    sleep(10 * SECOND).await;
+    assert_eq!(pull().await, Some(3), "the wider member has not returned");
 }
 
 /// A gRPC client sends its heartbeats to only one node, and the leader serves its pops.

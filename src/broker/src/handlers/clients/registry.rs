@@ -242,7 +242,7 @@ impl Registry {
         group.map_or_else(Vec::new, |group| group.members.keys().cloned().collect())
     }
 
-    /// Like [`Self::members`], but without those that this node knows only from a shared record.
+    /// Like [`Self::members`], but without the members that this node knows only from a shared record.
     pub fn local_members(&self, group: &str) -> Vec<String> {
         let state = self.state.read();
         let group = state.consumers.get(group).into_iter();

@@ -14,7 +14,7 @@ use crate::routing::request::Request;
 /// The different subscriptions to a topic, as one reading member sees them.
 #[derive(Default)]
 pub(crate) struct Sides {
-    /// The subscription of the reader. If the reader is unknown, each one that it may have.
+    /// The subscription of the reader. If the reader is unknown, all its possible subscriptions.
     pub own: Vec<Arc<SubscriptionData>>,
     /// The other subscriptions of the members that share their offsets with the reader.
     pub others: Vec<Arc<SubscriptionData>>,

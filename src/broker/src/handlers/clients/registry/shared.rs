@@ -11,8 +11,8 @@
 //! A member whose connection closes stays for a few seconds, because the load balancer may have
 //! closed it. A member whose node fails stays until its heartbeat is overdue. A new connection that
 //! consumes without a heartbeat is matched to the records of its group that have its address, user
-//! and client library, and have no connection. A wrong match lasts until the next heartbeat of
-//! the connection or, if several records match, until their heartbeats are overdue.
+//! and client library, and have no connection. The next heartbeat of the connection ends a wrong
+//! match like a closed connection. If several records match, they stay until they are overdue.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
@@ -122,14 +122,15 @@ impl SharedMembers {
         heartbeat: &Heartbeat,
         now_ms: i64,
     ) -> Vec<MemberRecord> {
-        // The heartbeat identifies the connection, so a match to another client was wrong.
+        // The heartbeat identifies the connection, so a match to another client was wrong. That
+        // client may be alive, and the others would skip the messages that only it wants.
         for key in self.clients.consumers_on(connection) {
             let is_matched = |entry: &Entry| {
                 entry.matched.contains(&Local(connection))
                     && entry.record.presence == Presence::Connected(self.own, connection)
             };
             if key.1 != heartbeat.client_id && self.entries.get(&key).is_some_and(is_matched) {
-                self.demote(&key, Presence::Disconnected);
+                self.detach(key);
             }
         }
         // A heartbeat may name a group many times, and each would copy the known subscriptions.
@@ -172,16 +173,21 @@ impl SharedMembers {
             };
             entry.matched.retain(|id| *id != Local(connection));
             if entry.record.presence == Presence::Connected(self.own, connection) {
-                let grace = match entry.record.caller.listener {
-                    Listener::Grpc => GRPC_RECONNECT_GRACE,
-                    _ => RECONNECT_GRACE,
-                };
-                self.demote(&key, Presence::Detached);
-                self.entries
-                    .entry(key)
-                    .and_modify(|entry| entry.grace_end = Some(Instant::now() + grace));
+                self.detach(key);
             }
         }
+    }
+
+    /// Removes a member unless it reconnects in time.
+    fn detach(&mut self, key: Key) {
+        self.demote(&key, Presence::Detached);
+        self.entries.entry(key).and_modify(|entry| {
+            let grace = match entry.record.caller.listener {
+                Listener::Grpc => GRPC_RECONNECT_GRACE,
+                _ => RECONNECT_GRACE,
+            };
+            entry.grace_end = Some(Instant::now() + grace);
+        });
     }
 
     /// Matches a connection that consumes in `group` without a heartbeat to the members that it may

@@ -96,7 +96,7 @@ impl State {
                 .map_or(0, Permit::amount);
             let of_topic = |new: &Subscription| {
                 let known = group.and_then(|group| group.topics.get(&new.topic));
-                // A subscription replaces one with its filter, or one that only its member has.
+                // A subscription replaces an entry that has its filter, or only its member.
                 let replaced = known.and_then(|topic| {
                     let own = || topic.filters.get(member?.topics.get(&new.topic)?);
                     let same = topic.filters.get(&filter_hash(new));

@@ -118,6 +118,7 @@ async fn the_successor_of_a_crashed_client_does_not_keep_it_in_the_group() {
     nodes.exchange(&[0, 1, 2]);
     nodes.pull(1, 2, 1);
     nodes.heartbeat(1, 2, "successor");
+    advance(RECONNECT_GRACE).await;
     assert_eq!(nodes.exchange(&[0, 1, 2]), "successor");
 }
 
