@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use quorumlog_client::{ClientError, Connection, QueryResult, StoredMessage, resolves_to};
+use quorumlog_protocol::codes::response::NO_PERMISSION;
 use quorumlog_protocol::message::{Record, parse_offset_message_id, property};
-use quorumlog_protocol::names::is_pending_topic;
+use quorumlog_protocol::names::{TRANSACTION_DLQ_TOPIC, TRANSACTION_GROUP, is_pending_topic};
 use serde::Serialize;
 
 use super::output;
@@ -201,11 +202,26 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientEr
         return current_location(node, message).await.map(Answer::Messages);
     }
     let topic = args.topic.as_deref().unwrap_or_default();
-    let found = node.query_messages(topic, &args.key).await?;
+    let mut found = node.query_messages(topic, &args.key).await?;
+    if found.messages.is_empty() && !found.is_partial && !topic.is_empty() {
+        found = abandoned(node, topic, &args.key).await?;
+    }
     Ok(match id {
         Some((host, _)) if found.messages.is_empty() && !is_ours => Answer::ForeignId(host.into()),
         _ => Answer::Messages(found),
     })
+}
+
+/// Finds the abandoned transactions for `topic`, if the user may read their dead letters.
+async fn abandoned(node: &Connection, topic: &str, key: &str) -> Result<QueryResult, ClientError> {
+    let mut found = match node.query_messages(TRANSACTION_DLQ_TOPIC, key).await {
+        Err(error) if error.code() == Some(NO_PERMISSION) => QueryResult::default(),
+        found => found?,
+    };
+    found
+        .messages
+        .retain(|letter| letter.record().properties().value(property::REAL_TOPIC) == Some(topic));
+    Ok(found)
 }
 
 /// Returns the current location of a message that was found by its offset message id.
@@ -246,6 +262,7 @@ struct Location {
 fn location(group: &BrokerGroup, message: &Record<'_>) -> Location {
     let (state, offset) = match message.queue_offset() {
         _ if is_pending_topic(message.topic()) => ("cancelled", None),
+        _ if message.topic() == TRANSACTION_DLQ_TOPIC => ("abandoned", None),
         i64::MAX => ("pending", None),
         offset => ("queued", Some(offset)),
     };
@@ -275,6 +292,12 @@ fn describe(message: &Record<'_>) -> String {
         return format!(
             "stored at {time}, then recalled, rolled back or discarded: position {position}, \
              unique id {id}"
+        );
+    }
+    if topic == TRANSACTION_DLQ_TOPIC {
+        return format!(
+            "stored, and its transaction was abandoned at {time}: position {position}, unique id \
+             {id}. See `quorumlog dead-letter list {TRANSACTION_GROUP}`"
         );
     }
     let what = if properties.value(property::TRAN_MSG).is_some()

@@ -69,6 +69,17 @@ async fn an_admin_lists_resolves_and_resumes_transactions_through_a_follower() {
     }
     // The count is local to a node, and the leader may have changed.
     assert_eq!(open_count(&cluster.connect_leader().await).await, 0);
+    let broker = cluster.address(follower);
+    for (topic, start) in [
+        (TOPIC, "stored, and its transaction was abandoned"),
+        ("other", "not stored"),
+    ] {
+        let found = cli(&format!(
+            "query abandoned --topic {topic} --broker {broker}"
+        ))
+        .finish();
+        assert!(found.stdout.starts_with(start), "{found:?}");
+    }
     assert!(run("resume committed").is_err());
     run("resume abandoned").unwrap();
     assert_eq!(run("commit few --all -y").unwrap()["resolved"], 1);

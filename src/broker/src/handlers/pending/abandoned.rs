@@ -57,7 +57,7 @@ pub(super) async fn file(node: &Proposing<impl Feature>) -> Result<bool, Failure
     let ReadOutcome::Found { records, .. } = read.await?.map_err(unreadable)? else {
         return Ok(false);
     };
-    // The disk reserve has room only for the copies that free the oldest segment.
+    // The disk reserve holds only the copies that free the oldest segment.
     let end = match node.routing.accepts(WriteKind::Messages) {
         true => Position::MAX,
         false => node.store.segment_ends().0.first().copied().unwrap_or(0),
@@ -143,7 +143,7 @@ pub(crate) fn destination<'a>(record: &Record<'a>) -> Option<&'a str> {
 ///
 /// # Errors
 ///
-/// Fails if there is no room for another open transaction.
+/// Fails at the limit of open transactions.
 pub(crate) fn reopen(
     node: &Pending,
     request: &Request,
