@@ -9,6 +9,7 @@ use quorumlog_broker::server::name_server::Service;
 use quorumlog_config::NameServerConfig;
 use quorumlog_runtime::env::Env;
 use tokio::runtime::Builder;
+use tokio::signal::unix::SignalKind;
 
 use super::{CliError, CliResult, runtime, serve};
 
@@ -46,6 +47,14 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     let runtime = runtime(&mut Builder::new_current_thread())?;
     runtime.block_on(async {
         let mut stop = serve::StopSignals::new(args.with_parent)?;
+        let mut reload = serve::handle(SignalKind::hangup())?;
+        tokio::spawn(async move {
+            while reload.recv().await.is_some() {
+                tracing::warn!(
+                    "SIGHUP is ignored: restart the name server to apply a changed file"
+                );
+            }
+        });
         let port = config.address.port();
         let bound = listener::bind(&*Env::real().ports, config.address, "listenPort");
         let socket = bound

@@ -331,7 +331,7 @@ pub(super) struct StopSignals {
     _no_parent: Option<oneshot::Sender<()>>,
 }
 
-fn handle(kind: SignalKind) -> Result<tokio::signal::unix::Signal, CliError> {
+pub(super) fn handle(kind: SignalKind) -> Result<tokio::signal::unix::Signal, CliError> {
     signal(kind).map_err(|e| CliError::new(format!("cannot install a signal handler: {e}")))
 }
 

@@ -95,8 +95,14 @@ pub(super) fn access(
     source: &Source<'_>,
     security: &SecurityConfig,
 ) -> Result<Access, ConfigError> {
+    let clients = networks(source, "clientWhitelist")?;
+    if clients.iter().any(|net| net.broadcast().is_unspecified()) {
+        let problem = "clientWhitelist: no client has the address 0.0.0.0 or ::";
+        let fix = "To serve every machine, write clientWhitelist=0.0.0.0/0;::/0";
+        return Err(source.error("clientWhitelist", problem, fix));
+    }
     Ok(Access {
-        clients: networks(source, "clientWhitelist")?,
+        clients,
         has_logins: security.has_logins(),
         is_local_admin: source.flag("localAdminEnabled")?,
         admins: networks(source, "adminWhitelist")?,
@@ -107,7 +113,10 @@ pub(super) fn access(
 
 fn networks(source: &Source<'_>, key: &str) -> Result<Vec<IpNet>, ConfigError> {
     let network = |text: &str| {
-        let one = text.parse::<IpAddr>().map(IpNet::from);
+        // The addresses of callers are canonical too.
+        let one = text
+            .parse()
+            .map(|ip: IpAddr| IpNet::from(ip.to_canonical()));
         one.or_else(|_| text.parse()).map_err(|_| {
             let problem = format!("{key}: {text} is neither an IP address nor a network");
             source.error(

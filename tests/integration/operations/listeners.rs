@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::demo_group::DemoGroup;
 use crate::common::prelude::*;
@@ -58,6 +59,10 @@ async fn bind_address_applies_to_every_listener() {
         let mut command = cli(command);
         command.arg("-c").arg(file).stdout(Stdio::null());
         let process = Running(command.spawn().unwrap());
+        assert_listens_on(process.0.id(), count, [127, 0, 0, 7]).await;
+        // An operator who has edited the file sends this signal to every server.
+        kill_process(Pid::from_child(&process.0), Signal::HUP).unwrap();
+        sleep(Duration::from_millis(200)).await;
         assert_listens_on(process.0.id(), count, [127, 0, 0, 7]).await;
     }
 }

@@ -22,7 +22,7 @@ const HOST_KEYS: [&str; 8] = [
 ];
 const NETWORK_KEYS: [&str; 3] = ["adminWhitelist", "peerWhitelist", "proxyProtocolFrom"];
 
-/// The lines with which an operator says whom a server serves. `bindAddress=127.0.0.1` is not among
+/// The lines with which an operator chooses the clients of a server. `bindAddress=127.0.0.1` is not among
 /// them, because routes could then name an address at which the node does not listen.
 pub const CLIENT_CHOICES: &str =
     "Add one of these lines (docs/guides/deployment.md#access-control):
@@ -216,6 +216,16 @@ mod tests {
             assert!(config.bind_address.is_unspecified(), "{text}");
             let is_served = config.access.serves([203, 0, 113, 7].into());
             assert_eq!(is_served, serves_strangers, "{text}");
+        }
+    }
+
+    #[test]
+    fn each_accepted_entry_of_the_list_matches_a_client() {
+        let config = parse("clientWhitelist=::ffff:10.0.0.7");
+        assert!(config.access.serves([10, 0, 0, 7].into()));
+        for all in ["0.0.0.0", "::"] {
+            let error = Config::parse(&format!("clientWhitelist={all}"), "b.conf").unwrap_err();
+            assert!(error.fix.contains("0.0.0.0/0"), "{error}");
         }
     }
 
