@@ -7,8 +7,8 @@ import pytest
 
 from clients.reports import Script, java
 from harness import admin, builds, web
-from harness.groups import NO_DISK_LIMITS, no_mode, slow_elections
-from harness.network import free_ports, start_relay
+from harness.groups import BEHIND_HAPROXY, NO_DISK_LIMITS, no_mode, slow_elections
+from harness.network import GROUP_IP, Machine, free_ports, start_relay
 from harness.processes import quorumlog, run
 from harness.waiting import patiently, wait_for
 
@@ -63,25 +63,54 @@ def test_a_wider_filter_gets_all_new_matches(kind, place, groups, out):
     wait_for_all(consumer, send(leader.address, "new", (f"new-{n}" for n in range(24))))
 
 
-@pytest.mark.parametrize("leaving", ["tags", "wide"], ids=["adds", "removes"])
-def test_a_deployment_that_changes_a_tag_skips_nothing(leaving, groups, out):
-    group = groups.start(**slow_elections(), **NO_DISK_LIMITS)
+def has_conflict(node):
+    lines = web.get(node.url("metrics")).splitlines()
+    return any(line.startswith("quorumlog_filter_conflict{") for line in lines)
+
+
+def start_conflict(group, names, out):
+    """Starts a member with the tag `old`, and a member with the tags `old` and `new`."""
     group.create_topic(TOPIC)
-    leader = group.leader()
     members = {}
     for kind in ["tags", "wide"]:
         (out / kind).mkdir()
-        members[kind] = java(out / kind, "JavaFilters", group.addresses("names"), TOPIC, kind)
+        members[kind] = java(out / kind, "JavaFilters", names, TOPIC, kind)
+    wait_for(lambda: has_conflict(group.leader()), True)
+    time.sleep(3)
+    return members
+
+
+def test_leader_kills_behind_a_group_address_skip_nothing_in_a_deployment(network, groups, out):
+    group = groups.start(network.machines(), **BEHIND_HAPROXY, **NO_DISK_LIMITS)
+    network.start_haproxy(Machine(GROUP_IP))
+    members = start_conflict(group, f"{GROUP_IP}:9876", out)
+    added = set()
+
+    def send_for(seconds):
+        for _ in range(seconds):
+            texts = [f"new-{len(added) + n}" for n in range(QUEUES)]
+            added.update(patiently(lambda: send(group.leader().address, "new", texts)))
+            time.sleep(1)
+
+    send_for(2)
+    for _ in range(4):
+        with group.leader().killed():
+            send_for(8)
+        group.wait_for("healthy")
+        send_for(2)
+    members["tags"].finish()
+    wait_for_all(members["wide"], added)
+
+
+@pytest.mark.parametrize("leaving", ["tags", "wide"], ids=["adds", "removes"])
+def test_a_deployment_that_changes_a_tag_skips_nothing(leaving, groups, out):
+    group = groups.start(**slow_elections(), **NO_DISK_LIMITS)
+    members = start_conflict(group, group.addresses("names"), out)
+    leader = group.leader()
 
     def received():
         return {body for member in members.values() for body in bodies(member)}
 
-    def is_reported():
-        lines = web.get(leader.url("metrics")).splitlines()
-        return any(line.startswith("quorumlog_filter_conflict{") for line in lines)
-
-    wait_for(is_reported, True)
-    time.sleep(3)
     added = send(leader.address, "new", (f"new-{n}" for n in range(40)))
     later = send(leader.address, "old", (f"old-{n}" for n in range(8)))
     # Each member has two queues, and those of the member with one tag pause.
@@ -94,7 +123,7 @@ def test_a_deployment_that_changes_a_tag_skips_nothing(leaving, groups, out):
     wanted = later | added if leaving == "tags" else later
     wait_for(lambda: wanted - received(), set())
     print(f"the queues resumed {time.monotonic() - stopped:.1f} s after the old member's exit")
-    wait_for(is_reported, False)
+    wait_for(lambda: has_conflict(leader), False)
 
 
 @pytest.mark.parametrize("client", ["java", "go"])
