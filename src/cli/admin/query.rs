@@ -9,7 +9,9 @@ use jiff::Timestamp;
 use quorumlog_client::{ClientError, Connection, QueryResult, StoredMessage, resolves_to};
 use quorumlog_protocol::codes::response::NO_PERMISSION;
 use quorumlog_protocol::message::{Record, parse_offset_message_id, property};
-use quorumlog_protocol::names::{TRANSACTION_DLQ_TOPIC, TRANSACTION_GROUP, is_pending_topic};
+use quorumlog_protocol::names::{
+    TRANSACTION_DLQ_TOPIC, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_GROUP, is_pending_topic,
+};
 use serde::Serialize;
 
 use super::output;
@@ -40,6 +42,9 @@ pub(crate) struct QueryArgs {
 const NOT_STORED: u8 = 1;
 const INCOMPLETE: &str = "incomplete: further messages may match, because the query has reached a \
                           limit or the node may be behind. Query a unique id, or use --topic";
+
+/// The topics with the copies of an abandoned transaction.
+const ABANDONED: [&str; 2] = [TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_DLQ_TOPIC];
 
 /// The request timeout. It exceeds the 15 s for which a node waits for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(17);
@@ -262,7 +267,7 @@ struct Location {
 fn location(group: &BrokerGroup, message: &Record<'_>) -> Location {
     let (state, offset) = match message.queue_offset() {
         _ if is_pending_topic(message.topic()) => ("cancelled", None),
-        _ if message.topic() == TRANSACTION_DLQ_TOPIC => ("abandoned", None),
+        _ if ABANDONED.contains(&message.topic()) => ("abandoned", None),
         i64::MAX => ("pending", None),
         offset => ("queued", Some(offset)),
     };
@@ -294,7 +299,7 @@ fn describe(message: &Record<'_>) -> String {
              unique id {id}"
         );
     }
-    if topic == TRANSACTION_DLQ_TOPIC {
+    if ABANDONED.contains(&topic) {
         return format!(
             "stored, and its transaction was abandoned at {time}: position {position}, unique id \
              {id}. See `quorumlog dead-letter list {TRANSACTION_GROUP}`"

@@ -62,11 +62,11 @@ async fn become_reader(to: &Connection, group: &str) {
 }
 
 /// A kind of remoting consumer: its type, its model, and whether it subscribes to its retries.
-type Kind = (&'static str, &'static str, bool);
+pub type Kind = (&'static str, &'static str, bool);
 const PUSH: Kind = ("CONSUME_PASSIVELY", "CLUSTERING", true);
-const LITE_PULL: Kind = ("CONSUME_ACTIVELY", "CLUSTERING", false);
+pub const LITE_PULL: Kind = ("CONSUME_ACTIVELY", "CLUSTERING", false);
 
-async fn heartbeat(to: &Connection, group: &str, (kind, model, retries): Kind) {
+pub async fn heartbeat(to: &Connection, group: &str, (kind, model, retries): Kind) {
     let mut topics = vec!["t".to_string()];
     topics.extend(retries.then(|| format!("%RETRY%{group}")));
     let subscription = |topic| json!({"topic": topic, "subString": "*", "subVersion": 1});

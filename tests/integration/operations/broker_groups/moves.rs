@@ -8,7 +8,7 @@ use quorumlog_protocol::codes::request;
 
 use self::fixture::{Client, NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;
-use crate::messaging::unread::{EXPIRED, turn_over, update_group};
+use crate::messaging::unread::{EXPIRED, LITE_PULL, heartbeat, turn_over, update_group};
 use crate::security::fixture::{TIMEOUT, add_user, connect, identity};
 
 const FIFO: &str = "+message.type=FIFO";
@@ -189,6 +189,35 @@ async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_
         turn_over(&site.new).await;
         let first = min_offset(&site.new, TOPIC, 0).await;
         assert_eq!(first, Ok(0), "a deleted message after {cause}");
+    }
+}
+
+#[apply(simulated)]
+async fn a_running_pull_consumer_keeps_its_own_start_through_the_first_trim() {
+    let site = Site::start_with(1, &EXPIRED).await;
+    site.create_topic("").await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    site.send(NEW).await;
+    sleep(Duration::from_secs(3)).await;
+    site.create_group("late", json!({})).await;
+    heartbeat(&site.new, "late", LITE_PULL).await;
+    turn_over(&site.new).await;
+    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(1));
+}
+
+#[apply(simulated)]
+async fn a_reader_that_may_not_be_created_has_time_to_be_created_before_the_first_trim() {
+    let keys = [&EXPIRED[..], &[("autoCreateSubscriptionGroup", "false")]].concat();
+    let site = Site::start_with(1, &keys).await;
+    site.create_topic("").await;
+    site.create_group("stopped", json!({})).await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    site.send(NEW).await;
+    turn_over(&site.new).await;
+    update_group(&site.new, "stopped", json!({})).await;
+    for _ in 0..3 {
+        sleep(Duration::from_secs(50)).await;
+        assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(0));
     }
 }
 

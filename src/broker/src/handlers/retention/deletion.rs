@@ -163,7 +163,7 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
         due.expired = expired(node, keys).await?;
     }
     let asked = new_topics::before_trim(node, due.expired).await;
-    if asked.is_err() {
+    if asked != Ok(None) {
         due.expired = 0;
     }
     let before = node.store.trimmed();
@@ -181,8 +181,11 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
         progress => progress,
     };
     let raised = offsets::raise_overtaken(node, keys.disposable_groups.clone()).await;
-    let waits = asked.is_err() || unreported.is_some();
-    let progress = progress.and_then(|progress| raised.and(asked).map(|()| progress));
+    let waits = asked != Ok(None) || unreported.is_some();
+    let progress = progress.and_then(|progress| {
+        let hindrance = raised.and(asked)?;
+        Ok(hindrance.map_or(progress, Progress::HeldBack))
+    });
     if is_requested && (progress == Ok(Progress::Partial) || waits) {
         node.expiry_requested.store(true, Ordering::Relaxed);
     }

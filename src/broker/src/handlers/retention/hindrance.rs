@@ -28,6 +28,15 @@ pub(super) enum Hindrance {
         .0.release_command()
     )]
     Unread(LogHolder, usize),
+    /// Holds a topic that has never been trimmed.
+    #[error(
+        "A name server or another broker group does not name the readers of topic {0}: start it, \
+         or give this node access to it (docs/reference/retention.md#unread-messages)"
+    )]
+    UnknownReaders(String),
+    /// Holds a group that this node may not create, and a topic that has never been trimmed.
+    #[error("Consumer group {0} reads topic {1} in another broker group: create that group here")]
+    MissingReader(String, String),
     /// Holds the group with the most letters in the segments that are due.
     #[error(
         "Dead letters fill the oldest segments: run `quorumlog dead-letter purge {0}`, or \

@@ -18,8 +18,9 @@ use quorumlog_protocol::names::{group_of, is_system_topic};
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::Command;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
+use super::hindrance::Hindrance;
 use super::{Retention, offsets};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
@@ -31,6 +32,13 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a topic waits for a leader, and for the responses of the other groups. After
 /// this time, a name server has removed a group that has failed.
 const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The time in a topic's life at which the leader asks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Age {
+    New,
+    Expired,
+}
 
 /// The progress of the questions that precede a trim.
 #[derive(Clone, Copy, Default)]
@@ -68,56 +76,54 @@ pub(super) async fn watch(node: Proposing<Retention>) {
         for _ in 0..waiting.len() {
             let (topic, until) = waiting.pop_front().expect("the topics are counted");
             let leads = node.routing.accepts(WriteKind::State);
-            if !(leads && add_readers(&node, &topic).await == Ok(true)) && Instant::now() < until {
+            if !(leads && add_readers(&node, &topic, Age::New).await == Ok(None))
+                && Instant::now() < until
+            {
                 waiting.push_back((topic, until));
             }
         }
     }
 }
 
-/// Adds the readers of the topics whose first message is before the position `expired`.
-///
-/// # Errors
-///
-/// Fails while the deletion of those messages must wait.
+/// Adds the readers of the topics whose first message is before the position `expired`. Returns the
+/// reason for which the deletion of those messages must wait, if there is one.
 pub(super) async fn before_trim(
     node: &Proposing<Retention>,
     expired: Position,
-) -> Result<(), Failure> {
+) -> Result<Option<Hindrance>, Failure> {
     let term = node.routing.group.view().borrow().term;
     let has_waited = || {
         let failing = &mut node.asked.lock().failing_since;
         failing.take_if(|(then, _)| *then != term);
         failing.get_or_insert((term, Instant::now())).1.elapsed() >= PATIENCE
     };
-    let mut unanswered = None;
+    let mut hindrance = None;
     for topic in unasked(node, expired).await? {
-        if !add_readers(node, &topic).await? {
-            unanswered = Some(topic);
+        if let Some(why) = add_readers(node, &topic, Age::Expired).await? {
+            hindrance = Some(why);
             if has_waited() {
                 break;
             }
         }
     }
-    if let Some(topic) = unanswered {
-        let why = format!(
-            "a name server or another broker group has not named the readers of the topic {topic}"
-        );
+    if let Some(why) = hindrance {
         if !has_waited() {
-            return Err(Failure::Busy(why));
+            return Ok(Some(why));
         }
-        tracing::warn!("{why}, so only the consumer groups with an offset here hold its messages");
+        tracing::warn!("retention no longer waits for the readers of a topic: {why}");
     }
     let mut asked = node.asked.lock();
     (asked.end, asked.failing_since) = (asked.end.max(expired), None);
-    Ok(())
+    Ok(None)
 }
 
-/// Returns whether a trim up to the position `expired` needs no call of [`before_trim`].
+/// Returns whether a trim up to the position `expired` is known to need no call of [`before_trim`].
+/// A request waits for the result, so the questions have little time.
 pub(super) async fn permits_trim(node: &Retention, expired: Position) -> Result<bool, Failure> {
+    let until = Instant::now() + INTERVAL;
     for topic in unasked(node, expired).await? {
-        let (writes, is_complete) = missing_offsets(node, &topic).await;
-        if !is_complete || !writes.is_empty() {
+        let missing = timeout_at(until, missing_offsets(node, &topic, Age::Expired)).await;
+        if !matches!(missing, Ok((writes, None)) if writes.is_empty()) {
             return Ok(false);
         }
     }
@@ -140,37 +146,55 @@ fn is_shared(topic: &str) -> bool {
     group_of(topic).is_none() && !is_system_topic(topic)
 }
 
-/// Returns whether all other broker groups have responded.
-async fn add_readers(node: &Proposing<Retention>, topic: &str) -> Result<bool, Failure> {
-    let (mut writes, is_complete) = missing_offsets(node, topic).await;
+/// Returns the reason for which readers may still be missing, if there is one.
+async fn add_readers(
+    node: &Proposing<Retention>,
+    topic: &str,
+    age: Age,
+) -> Result<Option<Hindrance>, Failure> {
+    let (mut writes, hindrance) = missing_offsets(node, topic, age).await;
     while !writes.is_empty() {
         let some = writes.split_off(writes.len().saturating_sub(PIPELINE.messages_max));
         delivery::deliver(node, some).await?;
     }
-    Ok(is_complete)
+    Ok(hindrance)
 }
 
 /// Returns the writes that start the readers of the other broker groups at the first message, and
-/// whether all of those groups have responded.
-async fn missing_offsets(node: &Retention, topic: &str) -> (Vec<Write>, bool) {
+/// the reason for which further readers may be missing.
+async fn missing_offsets(
+    node: &Retention,
+    topic: &str,
+    age: Age,
+) -> (Vec<Write>, Option<Hindrance>) {
     let (groups, is_complete) = readers_elsewhere(&node.naming, topic).await;
+    let mut hindrance = (!is_complete).then(|| Hindrance::UnknownReaders(topic.into()));
     let count = node
         .store
         .topic(topic)
         .map_or(0, |topic| topic.read_queues as i32);
-    // A group with an offset has chosen its start.
-    let groups = groups
-        .iter()
-        .filter(|group| count > 0 && !node.store.has_offsets(group, topic));
-    let groups = groups.filter_map(|group| node.group_or_new(group).ok());
-    let writes = groups.map(|group| {
-        let start = offsets::start_at_first(&node.store, &group.name, topic, 0..count);
-        Write {
+    // A running pull consumer has no offset until it has received a message. It may have started at
+    // the end, and would replay the older messages.
+    let has_chosen_start = |group: &str| {
+        let members = node.clients.registry().clustering_members(group);
+        node.store.has_offsets(group, topic)
+            || (age == Age::Expired && members.is_some_and(|members| !members.is_push))
+    };
+    let mut writes = Vec::new();
+    for name in groups {
+        if count == 0 || has_chosen_start(&name) {
+            continue;
+        }
+        let Ok(group) = node.group_or_new(&name) else {
+            hindrance = Some(Hindrance::MissingReader(name, topic.into()));
+            continue;
+        };
+        writes.push(Write {
             first: vec![Command::EnsureGroup(group)],
             // A trim waits for these offsets, so a full disk accepts them.
             kind: WriteKind::Reclaim,
-            ..start.into()
-        }
-    });
-    (writes.collect(), is_complete)
+            ..offsets::start_at_first(&node.store, &name, topic, 0..count).into()
+        });
+    }
+    (writes, hindrance)
 }
