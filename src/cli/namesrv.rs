@@ -48,7 +48,8 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     runtime.block_on(async {
         let mut stop = serve::StopSignals::new(args.with_parent)?;
         let mut reload = serve::handle(SignalKind::hangup())?;
-        tokio::spawn(async move {
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(async move {
             while reload.recv().await.is_some() {
                 tracing::warn!(
                     "SIGHUP is ignored: restart the name server to apply a changed file"

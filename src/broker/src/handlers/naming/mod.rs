@@ -42,7 +42,7 @@ pub(crate) use self::endpoints::{
 };
 pub(crate) use self::layout::relay_recall;
 pub(crate) use self::local_group::relay_route;
-pub(crate) use self::queues::{has_other_groups, read_queues, readers_elsewhere};
+pub(crate) use self::queues::{Silent, has_other_groups, read_queues, readers_elsewhere};
 pub use self::registration::BrokerName;
 pub(crate) use self::registration::{Registration, ServerKind, registration};
 pub(crate) use self::server::{NameServer, Standalone, expire_brokers};

@@ -50,10 +50,26 @@ pub(crate) async fn has_other_groups(node: &Naming, topic: &str) -> Option<bool>
     Some(!other_groups(node, topic).await?.is_empty())
 }
 
+/// The servers that have failed to respond in a series of questions. Each costs only one timeout.
+#[derive(Default)]
+pub(crate) struct Silent {
+    name_servers: bool,
+    groups: BTreeSet<String>,
+}
+
 /// Returns the consumer groups that hold the messages of a topic in the other broker groups, and
 /// whether all of those groups have responded. RocketMQ and 1.3.0 name no reader.
-pub(crate) async fn readers_elsewhere(node: &Naming, topic: &str) -> (BTreeSet<String>, bool) {
-    let Some(groups) = other_groups(node, topic).await else {
+pub(crate) async fn readers_elsewhere(
+    node: &Naming,
+    topic: &str,
+    silent: &mut Silent,
+) -> (BTreeSet<String>, bool) {
+    let groups = match silent.name_servers {
+        true => None,
+        false => other_groups(node, topic).await,
+    };
+    let Some(groups) = groups else {
+        silent.name_servers = true;
         return (BTreeSet::new(), false);
     };
     let query = RawRequest::new(request::QUERY_TOPIC_CONSUME_BY_WHO)
@@ -76,9 +92,13 @@ pub(crate) async fn readers_elsewhere(node: &Naming, topic: &str) -> (BTreeSet<S
                 .values()
                 .map(|address| Box::pin(ask(address))),
         );
-        match first.await {
-            Ok((found, _)) => readers.extend(found),
-            Err(_) => is_complete = false,
+        if !silent.groups.contains(&group.name)
+            && let Ok((found, _)) = first.await
+        {
+            readers.extend(found);
+        } else {
+            silent.groups.insert(group.name.clone());
+            is_complete = false;
         }
     }
     (readers, is_complete)

@@ -24,7 +24,7 @@ use super::hindrance::Hindrance;
 use super::{Retention, offsets};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
-use crate::handlers::naming::readers_elsewhere;
+use crate::handlers::naming::{Silent, readers_elsewhere};
 use crate::handlers::pending::delivery::{self, PIPELINE};
 use crate::routing::write::Write;
 
@@ -73,10 +73,11 @@ pub(super) async fn watch(node: Proposing<Retention>) {
                     .map(|topic| (topic.name, Instant::now() + PATIENCE)),
             );
         }
+        let mut silent = Silent::default();
         for _ in 0..waiting.len() {
             let (topic, until) = waiting.pop_front().expect("the topics are counted");
             let leads = node.routing.accepts(WriteKind::State);
-            if !(leads && add_readers(&node, &topic, Age::New).await == Ok(None))
+            if !(leads && add_readers(&node, &topic, Age::New, &mut silent).await == Ok(None))
                 && Instant::now() < until
             {
                 waiting.push_back((topic, until));
@@ -91,28 +92,21 @@ pub(super) async fn before_trim(
     node: &Proposing<Retention>,
     expired: Position,
 ) -> Result<Option<Hindrance>, Failure> {
-    let term = node.routing.group.view().borrow().term;
-    let has_waited = || {
-        let failing = &mut node.asked.lock().failing_since;
-        failing.take_if(|(then, _)| *then != term);
-        failing.get_or_insert((term, Instant::now())).1.elapsed() >= PATIENCE
-    };
-    let mut hindrance = None;
+    let (mut hindrance, mut silent) = (None, Silent::default());
     for topic in unasked(node, expired).await? {
-        if let Some(why) = add_readers(node, &topic, Age::Expired).await? {
-            hindrance = Some(why);
-            if has_waited() {
-                break;
-            }
-        }
+        let found = add_readers(node, &topic, Age::Expired, &mut silent).await?;
+        hindrance = hindrance.or(found);
     }
+    let term = node.routing.group.view().borrow().term;
+    let mut asked = node.asked.lock();
     if let Some(why) = hindrance {
-        if !has_waited() {
+        asked.failing_since.take_if(|(then, _)| *then != term);
+        let (_, since) = asked.failing_since.get_or_insert((term, Instant::now()));
+        if since.elapsed() < PATIENCE {
             return Ok(Some(why));
         }
         tracing::warn!("retention no longer waits for the readers of a topic: {why}");
     }
-    let mut asked = node.asked.lock();
     (asked.end, asked.failing_since) = (asked.end.max(expired), None);
     Ok(None)
 }
@@ -120,10 +114,10 @@ pub(super) async fn before_trim(
 /// Returns whether a trim up to the position `expired` is known to need no call of [`before_trim`].
 /// A request waits for the result, so the questions have little time.
 pub(super) async fn permits_trim(node: &Retention, expired: Position) -> Result<bool, Failure> {
-    let until = Instant::now() + INTERVAL;
+    let (until, mut silent) = (Instant::now() + INTERVAL, Silent::default());
     for topic in unasked(node, expired).await? {
-        let missing = timeout_at(until, missing_offsets(node, &topic, Age::Expired)).await;
-        if !matches!(missing, Ok((writes, None)) if writes.is_empty()) {
+        let missing = missing_offsets(node, &topic, Age::Expired, &mut silent);
+        if !matches!(timeout_at(until, missing).await, Ok((writes, None)) if writes.is_empty()) {
             return Ok(false);
         }
     }
@@ -151,8 +145,9 @@ async fn add_readers(
     node: &Proposing<Retention>,
     topic: &str,
     age: Age,
+    silent: &mut Silent,
 ) -> Result<Option<Hindrance>, Failure> {
-    let (mut writes, hindrance) = missing_offsets(node, topic, age).await;
+    let (mut writes, hindrance) = missing_offsets(node, topic, age, silent).await;
     while !writes.is_empty() {
         let some = writes.split_off(writes.len().saturating_sub(PIPELINE.messages_max));
         delivery::deliver(node, some).await?;
@@ -166,8 +161,9 @@ async fn missing_offsets(
     node: &Retention,
     topic: &str,
     age: Age,
+    silent: &mut Silent,
 ) -> (Vec<Write>, Option<Hindrance>) {
-    let (groups, is_complete) = readers_elsewhere(&node.naming, topic).await;
+    let (groups, is_complete) = readers_elsewhere(&node.naming, topic, silent).await;
     let mut hindrance = (!is_complete).then(|| Hindrance::UnknownReaders(topic.into()));
     let count = node
         .store
