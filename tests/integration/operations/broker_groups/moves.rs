@@ -186,6 +186,13 @@ async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_
         call_ok(&site.new, put_topic(TOPIC)).await;
         site.send(NEW).await;
         sleep(Duration::from_secs(2)).await;
+        if cause == "no write queue" {
+            let readers = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
+            assert_eq!(
+                json_of(&site.new, readers).await["groupList"],
+                json!(["stopped"])
+            );
+        }
         turn_over(&site.new).await;
         let first = min_offset(&site.new, TOPIC, 0).await;
         assert_eq!(first, Ok(0), "a deleted message after {cause}");

@@ -162,7 +162,7 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     if is_requested || deletes_expired(keys, disk_percent, hour) {
         due.expired = expired(node, keys).await?;
     }
-    let asked = new_topics::before_trim(node, due.expired).await;
+    let asked = new_topics::before_trim(node, due.end()).await;
     if asked != Ok(None) {
         due.expired = 0;
     }

@@ -5,8 +5,8 @@
 //! The leader therefore asks the other groups for their readers, and stores the first offsets for
 //! them. It asks at two times:
 //!
-//! 1. After the creation, so that a reader which returns starts at the first message. Every node
-//!    lists the new topics, so that the next leader completes that work.
+//! 1. When a new topic has a write queue, so that a reader which returns starts at the first message.
+//!    Every node lists the new topics, so that the next leader completes that work.
 //! 2. Before the topic's first message is deleted. That follows from the stored state alone, so it
 //!    covers a restart, and a broker group that was missing at the first time.
 
@@ -59,20 +59,23 @@ pub(super) async fn watch(node: Proposing<Retention>) {
         .wait_for(|view| view.replayed)
         .await;
     let mut created = node.store.topics_created();
-    let mut waiting = VecDeque::new();
+    let (mut closed, mut waiting) = (Vec::<String>::new(), VecDeque::new());
     loop {
         sleep(INTERVAL).await;
         let from = std::mem::replace(&mut created, node.store.topics_created());
         if from < created {
             let new = node.blocking(move |store| store.topics_created_as(from..created));
-            let mut new = new.await.unwrap_or_default();
-            // A move creates its topics without write queues, and chooses the readers itself.
-            new.retain(|topic| topic.write_queues > 0 && is_shared(&topic.name));
-            waiting.extend(
-                new.into_iter()
-                    .map(|topic| (topic.name, Instant::now() + PATIENCE)),
-            );
+            let names = new.await.into_iter().flatten().map(|topic| topic.name);
+            closed.extend(names.filter(|name| is_shared(name)));
         }
+        // A move creates its topics without write queues, and first chooses the readers itself.
+        closed.retain(|name| match node.store.topic(name) {
+            Some(topic) if topic.write_queues > 0 => {
+                waiting.push_back((topic.name, Instant::now() + PATIENCE));
+                false
+            }
+            topic => topic.is_some(),
+        });
         let mut silent = Silent::default();
         for _ in 0..waiting.len() {
             let (topic, until) = waiting.pop_front().expect("the topics are counted");
