@@ -40,15 +40,6 @@ enum Age {
     Expired,
 }
 
-/// The progress of the questions that precede a trim.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Asked {
-    /// The end of the segments whose topics need no further question.
-    end: Position,
-    /// The term and the start of an unbroken series of missing responses.
-    failing_since: Option<(u64, Instant)>,
-}
-
 /// Asks for the readers of each topic that is created. Never returns.
 pub(super) async fn watch(node: Proposing<Retention>) {
     // The replay after a start creates the old topics again.

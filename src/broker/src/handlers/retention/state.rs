@@ -6,19 +6,29 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::{Mutex, RwLock};
 use quorumlog_client::status::{DeletionEffect, ProtectionReport};
+use quorumlog_raft::Position;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::effect::EffectWatch;
 use super::fence::Fence;
 use super::hindrance::Hindrance;
 use super::limits::VoterLimits;
-use super::new_topics::Asked;
 use super::skipped::Skipped;
 use super::streaks::{Key, Streak};
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::naming::Naming;
 use crate::handlers::pending::Pending;
+
+/// The progress of the questions to other broker groups that precede a trim.
+#[derive(Default)]
+pub(super) struct Asked {
+    /// The end of the segments whose topics need no further question.
+    pub end: Position,
+    /// The term and the start of an unbroken series of missing responses.
+    pub failing_since: Option<(u64, Instant)>,
+}
 
 pub(crate) struct Retention {
     context: Arc<Context>,
