@@ -25,9 +25,9 @@ use crate::handlers::pending::Pending;
 #[derive(Default)]
 pub(super) struct Asked {
     /// The end of the segments whose topics need no further question.
-    pub end: Position,
+    pub(super) end: Position,
     /// The term and the start of an unbroken series of missing responses.
-    pub failing_since: Option<(u64, Instant)>,
+    pub(super) failing_since: Option<(u64, Instant)>,
 }
 
 pub(crate) struct Retention {
