@@ -91,15 +91,24 @@ impl Access {
     }
 }
 
+/// The addresses of callers are canonical, and none is in 0.0.0.0/8.
+fn has_no_client(net: &IpNet) -> bool {
+    match (net.network(), net.broadcast()) {
+        (_, IpAddr::V4(last)) => last.octets()[0] == 0,
+        (first, last) => last.is_unspecified() || first.to_canonical().is_ipv4(),
+    }
+}
+
 pub(super) fn access(
     source: &Source<'_>,
     security: &SecurityConfig,
 ) -> Result<Access, ConfigError> {
     let clients = networks(source, "clientWhitelist")?;
-    if clients.iter().any(|net| net.broadcast().is_unspecified()) {
-        let problem = "clientWhitelist: no client has the address 0.0.0.0 or ::";
-        let fix = "To serve every machine, write clientWhitelist=0.0.0.0/0;::/0";
-        return Err(source.error("clientWhitelist", problem, fix));
+    if let Some(net) = clients.iter().find(|net| has_no_client(net)) {
+        let problem = format!("clientWhitelist: no client has an address in {net}");
+        let fix = "Write IPv4 networks as in 10.0.0.0/24. To serve every machine, write \
+                   clientWhitelist=0.0.0.0/0;::/0";
+        return Err(source.error("clientWhitelist", &problem, fix));
     }
     Ok(Access {
         clients,
@@ -419,6 +428,21 @@ mod tests {
             ("broker:10911", None),
         ] {
             assert_eq!(host(value).as_deref(), wanted, "{value}");
+        }
+    }
+
+    #[test]
+    fn a_client_list_with_a_network_that_has_no_client_is_an_error() {
+        for (list, is_valid) in [
+            ("0.0.0.0", false),
+            ("::", false),
+            ("0.0.0.0/24", false),
+            ("::ffff:10.0.0.0/120", false),
+            ("::ffff:10.0.0.7", true),
+            ("0.0.0.0/0;::/0", true),
+        ] {
+            let parsed = crate::Config::parse(&format!("clientWhitelist={list}"), "test");
+            assert_eq!(parsed.is_ok(), is_valid, "{list}");
         }
     }
 }
