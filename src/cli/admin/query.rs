@@ -7,11 +7,9 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use quorumlog_client::{ClientError, Connection, QueryResult, StoredMessage, resolves_to};
-use quorumlog_protocol::codes::response::NO_PERMISSION;
 use quorumlog_protocol::message::{Record, parse_offset_message_id, property};
-use quorumlog_protocol::names::{
-    TRANSACTION_DLQ_TOPIC, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_GROUP, is_pending_topic,
-};
+use quorumlog_protocol::names::{TRANSACTION_GROUP, is_pending_topic};
+use quorumlog_store::abandoned_destination;
 use serde::Serialize;
 
 use super::output;
@@ -42,9 +40,6 @@ pub(crate) struct QueryArgs {
 const NOT_STORED: u8 = 1;
 const INCOMPLETE: &str = "incomplete: further messages may match, because the query has reached a \
                           limit or the node may be behind. Query a unique id, or use --topic";
-
-/// The topics with the copies of an abandoned transaction.
-const ABANDONED: [&str; 2] = [TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_DLQ_TOPIC];
 
 /// The request timeout. It exceeds the 15 s for which a node waits for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(17);
@@ -147,8 +142,9 @@ fn search(args: &QueryArgs) -> Search {
                 let name = (groups.len() > 1).then(|| format!(", broker group {}", group.name));
                 let name = name.unwrap_or_default();
                 for record in found.messages.iter().map(StoredMessage::record) {
-                    search.found.push(describe(&record) + &name);
-                    search.locations.push(location(group, &record));
+                    let abandoned = abandoned_for(&record, args);
+                    search.found.push(describe(&record, abandoned) + &name);
+                    search.locations.push(location(group, &record, abandoned));
                 }
             }
             Ok(Answer::ForeignId(host)) => issuers.push(host),
@@ -207,26 +203,11 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientEr
         return current_location(node, message).await.map(Answer::Messages);
     }
     let topic = args.topic.as_deref().unwrap_or_default();
-    let mut found = node.query_messages(topic, &args.key).await?;
-    if found.messages.is_empty() && !found.is_partial && !topic.is_empty() {
-        found = abandoned(node, topic, &args.key).await?;
-    }
+    let found = node.query_messages(topic, &args.key).await?;
     Ok(match id {
         Some((host, _)) if found.messages.is_empty() && !is_ours => Answer::ForeignId(host.into()),
         _ => Answer::Messages(found),
     })
-}
-
-/// Finds the abandoned transactions for `topic`, if the user may read their dead letters.
-async fn abandoned(node: &Connection, topic: &str, key: &str) -> Result<QueryResult, ClientError> {
-    let mut found = match node.query_messages(TRANSACTION_DLQ_TOPIC, key).await {
-        Err(error) if error.code() == Some(NO_PERMISSION) => QueryResult::default(),
-        found => found?,
-    };
-    found
-        .messages
-        .retain(|letter| letter.record().properties().value(property::REAL_TOPIC) == Some(topic));
-    Ok(found)
 }
 
 /// Returns the current location of a message that was found by its offset message id.
@@ -250,6 +231,15 @@ async fn current_location(
     })
 }
 
+/// Returns the destination of an abandoned transaction that waits. A copy that the query has named
+/// by its own topic or position may no longer wait, and counts as a message of that topic.
+fn abandoned_for<'a>(message: &Record<'a>, args: &QueryArgs) -> Option<&'a str> {
+    let position = parse_offset_message_id(&args.key).map(|(_, position)| position as i64);
+    let is_named = args.topic.as_deref() == Some(message.topic())
+        || position == Some(message.physical_offset());
+    abandoned_destination(message).filter(|_| !is_named)
+}
+
 /// The place of a stored message.
 #[derive(Serialize)]
 struct Location {
@@ -264,18 +254,20 @@ struct Location {
     unique_id: Option<String>,
 }
 
-fn location(group: &BrokerGroup, message: &Record<'_>) -> Location {
+fn location(group: &BrokerGroup, message: &Record<'_>, abandoned: Option<&str>) -> Location {
     let (state, offset) = match message.queue_offset() {
         _ if is_pending_topic(message.topic()) => ("cancelled", None),
-        _ if ABANDONED.contains(&message.topic()) => ("abandoned", None),
+        _ if abandoned.is_some() => ("abandoned", None),
         i64::MAX => ("pending", None),
         offset => ("queued", Some(offset)),
     };
     Location {
         state,
         broker: (!group.name.is_empty()).then(|| group.name.clone()),
-        topic: message.topic().to_string(),
-        queue: message.queue_id(),
+        topic: abandoned.unwrap_or(message.topic()).to_string(),
+        queue: abandoned
+            .and_then(|_| message.properties().number(property::REAL_QID))
+            .unwrap_or(message.queue_id()),
         offset,
         position: message.physical_offset(),
         stored: output::time(message.store_ms()),
@@ -286,7 +278,7 @@ fn location(group: &BrokerGroup, message: &Record<'_>) -> Location {
     }
 }
 
-fn describe(message: &Record<'_>) -> String {
+fn describe(message: &Record<'_>, abandoned: Option<&str>) -> String {
     let (topic, queue, offset) = (message.topic(), message.queue_id(), message.queue_offset());
     let (position, store_ms) = (message.physical_offset(), message.store_ms());
     let properties = message.properties();
@@ -299,10 +291,10 @@ fn describe(message: &Record<'_>) -> String {
              unique id {id}"
         );
     }
-    if ABANDONED.contains(&topic) {
+    if let Some(topic) = abandoned {
         return format!(
-            "stored, and its transaction was abandoned at {time}: position {position}, unique id \
-             {id}. See `quorumlog dead-letter list {TRANSACTION_GROUP}`"
+            "stored, and its transaction was abandoned at {time}: topic {topic}, position \
+             {position}, unique id {id}. See `quorumlog dead-letter list {TRANSACTION_GROUP}`"
         );
     }
     let what = if properties.value(property::TRAN_MSG).is_some()

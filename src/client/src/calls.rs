@@ -21,6 +21,8 @@ const PULL_HAS_SUBSCRIPTION: i32 = 1 << 2;
 const FIRST_SAMPLE_WAIT: Duration = Duration::from_secs(5);
 /// The number of messages that a query requests. Brokers return no more by default.
 const QUERY_MESSAGES_MAX: usize = 64;
+/// The field of a query by key that also requests the abandoned transactions for its topic.
+pub const WITH_ABANDONED: &str = "withAbandoned";
 
 /// A message as a broker returns it: one validated commit log record.
 #[derive(Clone, Debug)]
@@ -132,7 +134,7 @@ impl Connection {
     }
 
     /// Returns up to 64 of the newest messages with a key or unique id. A quorumlog broker searches
-    /// all topics if `topic` is empty.
+    /// all topics if `topic` is empty, and adds the waiting copy of each abandoned transaction.
     ///
     /// # Errors
     ///
@@ -141,6 +143,7 @@ impl Connection {
         let request = RawRequest::new(code::QUERY_MESSAGE)
             .with("topic", topic)
             .with("key", key)
+            .with(WITH_ABANDONED, true)
             .with("maxNum", QUERY_MESSAGES_MAX)
             .with("beginTimestamp", 0)
             .with("endTimestamp", i64::MAX);

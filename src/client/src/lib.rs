@@ -27,7 +27,7 @@ pub mod status;
 pub mod tls;
 
 pub use call::{Call, LastKnown};
-pub use calls::{Pull, PullResult, QueryResult, StoredMessage};
+pub use calls::{Pull, PullResult, QueryResult, StoredMessage, WITH_ABANDONED};
 pub use connection::{Connection, Connector, resolves_to, split_addresses};
 pub use error::ClientError;
 pub use exchange::{RawRequest, RawResponse};

@@ -52,7 +52,7 @@ pub use self::format::command::{
     TopicConfig,
 };
 pub use self::format::entry::{Deduplication, EntryBuilder, WriteOutcome, begin_epoch_payload};
-pub use self::format::pending::{PendingMessage, TimerKind};
+pub use self::format::pending::{PendingMessage, TimerKind, abandoned_destination};
 pub use self::format::unit::trim_position;
 pub use self::format::write_id::{Deadline, ForwardedId, Numbered, OPEN_NUMBERS_MAX, WriteId};
 pub use self::index::key_item::KeyKind;

@@ -80,6 +80,18 @@ async fn an_admin_lists_resolves_and_resumes_transactions_through_a_follower() {
         .finish();
         assert!(found.stdout.starts_with(start), "{found:?}");
     }
+    let found = cli(&format!("query abandoned --json --broker {broker}")).finish();
+    let found: Value = serde_json::from_str(&found.stdout).unwrap();
+    let shown = |at: usize| {
+        json!([
+            found["messages"][at]["state"],
+            found["messages"][at]["topic"]
+        ])
+    };
+    assert_eq!(
+        [shown(0), shown(1)],
+        [json!(["abandoned", TOPIC]), json!([null, null])]
+    );
     assert!(run("resume committed").is_err());
     run("resume abandoned").unwrap();
     assert_eq!(run("commit few --all -y").unwrap()["resolved"], 1);

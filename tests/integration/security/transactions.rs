@@ -1,6 +1,7 @@
 //! A transaction belongs to the user who began it.
 
 use quorumlog_protocol::codes::request;
+use quorumlog_protocol::message::split_records;
 
 use super::fixture::*;
 use crate::common::prelude::*;
@@ -64,6 +65,41 @@ async fn another_user_of_the_topic_can_neither_read_nor_end_a_transaction() {
         eve.query_messages("t", "key").await.unwrap()[0].property(OWNER),
         None
     );
+}
+
+#[apply(simulated)]
+async fn a_query_finds_an_abandoned_transaction_once_and_only_while_it_waits() {
+    let cluster = secured(Setup::default()).await;
+    let [root, ann, eve] = users(&cluster).await;
+    let other = Message::new("t", 0, "other", "text").with_property("KEYS", "key");
+    call_ok(&ann, send_request(&other)).await;
+    begin(&ann).await;
+    let resolve = Frame::request(request::RESOLVE_TRANSACTIONS).with("producerGroup", "g");
+    let letters = |code, offset| {
+        let request = Frame::request(code).with("group", "CID_RMQ_SYS_TRANS");
+        request.with("offsets", offset)
+    };
+    for (step, expected) in [
+        (resolve.clone().with("outcome", "abandon"), 2),
+        (letters(request::RESEND_DEAD_LETTERS, 0), 2),
+        (resolve.clone().with("outcome", "abandon"), 2),
+        (letters(request::PURGE_DEAD_LETTERS, 1), 1),
+    ] {
+        call_ok(&root, step.clone()).await;
+        sleep(Duration::from_secs(1)).await;
+        for (user, count) in [(&root, expected), (&ann, expected), (&eve, 1)] {
+            let query = Frame::request(request::QUERY_MESSAGE).with("withAbandoned", true);
+            let query = query
+                .with("topic", "t")
+                .with("key", "key")
+                .with("maxNum", 9);
+            let query = query
+                .with("beginTimestamp", 0)
+                .with("endTimestamp", i64::MAX);
+            let found = split_records(call_ok(user, query).await.body);
+            assert_eq!(found.count(), count, "{step:?}");
+        }
+    }
 }
 
 #[apply(simulated)]

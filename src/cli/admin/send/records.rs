@@ -140,7 +140,9 @@ fn is_stored(broker: &Broker, record: &JsonRecord, is_half: bool) -> Result<bool
         // A query shows a pending message in its destination topic, with the largest offset.
         let is_undecided = stored.queue_offset() == i64::MAX
             && stored.properties().value(property::TRAN_MSG).is_some();
-        stored.properties().hot().unique_key == Some(id)
+        // An abandoned transaction has another topic.
+        stored.topic() == record.topic
+            && stored.properties().hot().unique_key == Some(id)
             && (is_half || !is_undecided)
             && stored.body() == record.bytes
             && stored.reconsume_times() == record.reconsume_times

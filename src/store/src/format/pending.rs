@@ -3,7 +3,22 @@
 use std::ops::Range;
 
 use quorumlog_protocol::message::{Record, property};
-use quorumlog_protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use quorumlog_protocol::names::{
+    SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_DLQ_TOPIC, TRANSACTION_GIVEN_UP_TOPIC,
+    TRANSACTION_HALF_TOPIC,
+};
+
+/// Returns the destination topic of a record, if it is an abandoned transaction or its letter.
+pub fn abandoned_destination<'a>(record: &Record<'a>) -> Option<&'a str> {
+    let properties = record.properties();
+    let is_abandoned = match record.topic() {
+        TRANSACTION_GIVEN_UP_TOPIC => true,
+        // A client that consumes under the group's name leaves ordinary letters.
+        TRANSACTION_DLQ_TOPIC => properties.value(property::RETRY_TOPIC).is_none(),
+        _ => false,
+    };
+    is_abandoned.then(|| properties.value(property::REAL_TOPIC))?
+}
 
 /// Identifies a current or former pending message by its queue offset in its system topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

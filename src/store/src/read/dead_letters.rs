@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorumlog_protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_GROUP, dlq_topic};
+use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::{
+    TRANSACTION_DLQ_TOPIC, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_GROUP, dlq_topic,
+};
 use quorumlog_raft::Position;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
@@ -86,6 +89,20 @@ impl Store {
     /// copied to the dead letters of [`TRANSACTION_GROUP`].
     pub fn first_unfiled_transaction(&self) -> Option<i64> {
         Some(self.shared.read().first_unfiled_transaction()?.1)
+    }
+
+    /// Returns whether a copy of an abandoned transaction is the one that waits for the operator.
+    pub fn awaits_operator(&self, copy: &Record<'_>) -> bool {
+        let offset = copy.queue_offset();
+        match copy.topic() {
+            TRANSACTION_GIVEN_UP_TOPIC => {
+                let unfiled = self.first_unfiled_transaction();
+                unfiled.is_some_and(|first| first <= offset)
+            }
+            topic => {
+                topic == TRANSACTION_DLQ_TOPIC && self.is_dead_letter(TRANSACTION_GROUP, offset)
+            }
+        }
     }
 
     /// Returns whether the message at `offset` in a group's dead-letter topic is waiting.

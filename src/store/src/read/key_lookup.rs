@@ -14,9 +14,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use quorumlog_protocol::message::Record;
+use quorumlog_protocol::names::{TRANSACTION_DLQ_TOPIC, TRANSACTION_GIVEN_UP_TOPIC};
 use quorumlog_raft::Position;
 
-use crate::format::pending::{PendingMessage, TimerKind};
+use crate::format::pending::{PendingMessage, TimerKind, abandoned_destination};
 use crate::index::key_item::{KeyItem, KeyKind, WantedKeys};
 use crate::index::sealed::Sealed;
 use crate::state::keys;
@@ -29,6 +30,8 @@ const EXAMINED_MAX: usize = 1024;
 const PASSES_MAX: usize = 8;
 /// Maximum number of run files, index files and candidates that one step reads.
 const STEP_ITEMS: usize = 8;
+/// The topics with the copies of an abandoned transaction.
+const ABANDONED: [&str; 2] = [TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_DLQ_TOPIC];
 
 /// The parameters of a lookup by key.
 #[derive(Clone, Debug)]
@@ -60,8 +63,8 @@ impl KeyQuery {
         }
     }
 
-    fn fits(&self, record: &Record<'_>) -> bool {
-        let topic = record.real_topic();
+    /// `topic` is the topic to which `record` belongs.
+    fn fits(&self, record: &Record<'_>, topic: &str) -> bool {
         let hot = record.properties().hot();
         let has_key = match self.kind {
             KeyKind::Key => hot.all_keys().any(|key| key == self.key),
@@ -83,6 +86,8 @@ pub struct KeySearch {
     store_host: SocketAddrV4,
     /// If set, only segments with a pending timer message that is due before this time are read.
     due_before_ms: Option<i64>,
+    /// See [`KeySearch::with_abandoned`].
+    has_abandoned: bool,
     pass: Option<Pass>,
     passes_left: usize,
     /// The end of the applied log at the start of the latest pass.
@@ -113,6 +118,7 @@ impl KeySearch {
             selects: Box::new(selects),
             store_host,
             due_before_ms: None,
+            has_abandoned: false,
             pass: None,
             passes_left: PASSES_MAX,
             searched: 0,
@@ -141,6 +147,41 @@ impl KeySearch {
     pub fn among_timers_before(mut self, due_ms: i64) -> KeySearch {
         self.due_before_ms = Some(due_ms);
         self
+    }
+
+    /// Makes each abandoned transaction a message of its destination topic, while it waits for the
+    /// operator. A search in a topic that stores such transactions still finds all their copies.
+    pub fn with_abandoned(mut self) -> KeySearch {
+        let topic = self.query.topic.as_deref();
+        self.has_abandoned = topic.is_none_or(|topic| !ABANDONED.contains(&topic));
+        self
+    }
+
+    fn abandoned_destination<'a>(&self, record: &Record<'a>) -> Option<&'a str> {
+        abandoned_destination(record).filter(|_| self.has_abandoned)
+    }
+
+    /// Returns whether a record has waited, and was since delivered, moved or discarded.
+    fn is_obsolete(&self, store: &Store, record: &Record<'_>) -> bool {
+        match self.abandoned_destination(record) {
+            Some(_) => !store.awaits_operator(record),
+            None => PendingMessage::of(record).is_some_and(|pending| !store.is_pending(pending)),
+        }
+    }
+
+    /// Adds a match to the result of `pass`, unless it is obsolete or exceeds the limits.
+    fn accept(&self, store: &Store, pass: &mut Pass, message: Bytes) {
+        if self.is_obsolete(store, &Record::stored(&message)) {
+            pass.may_miss_copy = true;
+            return;
+        }
+        let limits = self.query.limits;
+        pass.bytes += message.len();
+        pass.is_full |= pass.bytes > limits.bytes_max && !pass.found.is_empty();
+        if !pass.is_full {
+            pass.found.push(message);
+            pass.is_full = pass.found.len() >= limits.messages_max;
+        }
     }
 
     /// Returns whether no further step is needed.
@@ -226,7 +267,12 @@ impl KeySearch {
     fn begin_pass(&mut self, store: &Store) -> Result<Pass, StoreError> {
         let query = &self.query;
         let topic = query.topic.as_deref();
-        let wanted = WantedKeys::new(topic, query.kind, &query.key, &query.stored_ms);
+        let in_topic = |topic| WantedKeys::new(topic, query.kind, &query.key, &query.stored_ms);
+        let mut wanted = in_topic(topic);
+        if self.has_abandoned && topic.is_some() {
+            let more = ABANDONED.map(|topic| in_topic(Some(topic)).hashes);
+            wanted.hashes.extend(more.into_iter().flatten());
+        }
         let state = store.shared.read();
         let active = state.segment;
         let chunks = state.keys.chunks(&wanted);
@@ -260,7 +306,7 @@ impl KeySearch {
         }
         if let Some(position) = pass.candidates.pop_last() {
             if let Some(message) = self.examine(store, position)? {
-                pass.accept(store, message, self.query.limits);
+                self.accept(store, pass, message);
             }
         } else if let Some(segment) = pass.selected.pop() {
             pass.add_candidates(segment.first, |wanted, limit| {
@@ -314,7 +360,12 @@ impl KeySearch {
     fn examine(&self, store: &Store, position: Position) -> Result<Option<Bytes>, StoreError> {
         // The search for the queue offset takes many more reads than the record itself.
         let record = store.indexed_record(position)?;
-        if !record.is_some_and(|record| self.query.fits(&Record::stored(&record))) {
+        let fits = |record: &Record<'_>| {
+            let topic = self.abandoned_destination(record);
+            self.query
+                .fits(record, topic.unwrap_or_else(|| record.real_topic()))
+        };
+        if !record.is_some_and(|record| fits(&Record::stored(&record))) {
             return Ok(None);
         }
         let message = store.message_at(position, self.store_host)?;
@@ -324,7 +375,7 @@ impl KeySearch {
     /// Adds the older matches of the earlier passes, and decides whether another pass is needed.
     fn end_pass(&mut self, store: &Store, mut pass: Pass) {
         for message in std::mem::take(&mut self.found) {
-            pass.accept(store, message, self.query.limits);
+            self.accept(store, &mut pass, message);
         }
         self.found = pass.found;
         self.has_skipped |= pass.has_skipped;
@@ -390,20 +441,5 @@ impl Pass {
             }
         }
         Ok(())
-    }
-
-    /// Adds a match to the result, unless it exceeds the limits or is no longer pending.
-    fn accept(&mut self, store: &Store, message: Bytes, limits: ReadLimits) {
-        let pending = PendingMessage::of(&Record::stored(&message));
-        if pending.is_some_and(|pending| !store.is_pending(pending)) {
-            self.may_miss_copy = true;
-            return;
-        }
-        self.bytes += message.len();
-        self.is_full |= self.bytes > limits.bytes_max && !self.found.is_empty();
-        if !self.is_full {
-            self.found.push(message);
-            self.is_full = self.found.len() >= limits.messages_max;
-        }
     }
 }

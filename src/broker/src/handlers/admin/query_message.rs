@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_api::{Failure, Listener, Outcome};
+use quorumlog_client::WITH_ABANDONED;
 use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::{FRAME_BYTES_MAX, Reply};
 use quorumlog_protocol::message::Record;
@@ -88,9 +89,12 @@ async fn query(node: &Admin, request: &Request) -> Result<Reply, Failure> {
         Matches::default()
     } else {
         let (context, caller) = (node.context.clone(), request.caller);
-        let search = KeySearch::selecting(query, store_host(node), move |record| {
+        let mut search = KeySearch::selecting(query, store_host(node), move |record| {
             context.check_uncommitted(&caller, record).is_ok()
         });
+        if request.frame().header.ext.text(WITH_ABANDONED).is_some() {
+            search = search.with_abandoned();
+        }
         look_up(node, request, asked.unique, search).await?
     };
     let newest = found.last().and_then(|newest| Record::parse(newest).ok());

@@ -13,7 +13,7 @@ use quorumlog_protocol::names::{
     TRANSACTION_DLQ_TOPIC, TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_GROUP, TRANSACTION_HALF_TOPIC,
 };
 use quorumlog_raft::WriteKind;
-use quorumlog_store::{Half, KeyQuery, KeySearch, Store, WriteOutcome};
+use quorumlog_store::{Half, KeyQuery, KeySearch, WriteOutcome, abandoned_destination};
 use serde_json::{Value, json};
 
 use super::Admin;
@@ -148,7 +148,7 @@ async fn resume(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let named = ext.text("topic").unwrap_or_default();
     let is_named =
         |topic: &&str| ["", topic, record.topic(), TRANSACTION_GIVEN_UP_TOPIC].contains(&named);
-    let Some(topic) = abandoned::destination(&record).filter(is_named) else {
+    let Some(topic) = abandoned_destination(&record).filter(is_named) else {
         return Err(failed(&format!(
             "msgId does not denote an abandoned transaction of this topic. See `quorumlog \
              dead-letter list {TRANSACTION_GROUP}`"
@@ -156,26 +156,19 @@ async fn resume(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     };
     node.check_message(&request.caller, topic, Actions::UPDATE)?;
     // Its letter would wait although the transaction is open.
-    let unfiled = node.store.first_unfiled_transaction();
-    if record.topic() == TRANSACTION_GIVEN_UP_TOPIC
-        && unfiled.is_some_and(|first| first <= record.queue_offset())
-    {
+    let is_waiting = node.store.awaits_operator(&record);
+    if is_waiting && record.topic() == TRANSACTION_GIVEN_UP_TOPIC {
         return Err(changed());
     }
     if !copies(node, topic, &record).await?.is_empty() {
         return Ok(ClientResponse::Done.into());
     }
-    let letter = match is_waiting(&node.store, &record) {
+    let letter = match is_waiting {
         true => Some(message.clone()),
         false => copies(node, TRANSACTION_DLQ_TOPIC, &record).await?.pop(),
     };
     let source = letter.as_ref().unwrap_or(&message);
     abandoned::reopen(&node.pending, request, source, letter.is_some()).map(Prepared::Write)
-}
-
-fn is_waiting(store: &Store, record: &Record<'_>) -> bool {
-    record.topic() == TRANSACTION_DLQ_TOPIC
-        && store.is_dead_letter(TRANSACTION_GROUP, record.queue_offset())
 }
 
 /// Finds the open transactions for `topic`, or the waiting letters in it, that have the message of
@@ -186,7 +179,7 @@ async fn copies(node: &Admin, topic: &str, abandoned: &Record<'_>) -> Result<Vec
     let is_same = move |copy: &Record<'_>| (copy.born_ms(), copy.body_crc()) == sent;
     let search = if topic == TRANSACTION_DLQ_TOPIC {
         let store = node.store.clone();
-        let selects = move |copy: &Record<'_>| is_same(copy) && is_waiting(&store, copy);
+        let selects = move |copy: &Record<'_>| is_same(copy) && store.awaits_operator(copy);
         KeySearch::selecting(KeyQuery::unique(topic, key), node.address(), selects)
     } else {
         let selects =

@@ -19,7 +19,9 @@ use quorumlog_protocol::names;
 use quorumlog_protocol::permission::PERM_READ_WRITE;
 use quorumlog_raft::{NodeId, Role, WriteKind};
 use quorumlog_store::space::BYTES_PER_MESSAGE;
-use quorumlog_store::{Command, Store, SubscriptionGroupConfig, TopicConfig};
+use quorumlog_store::{
+    Command, Store, SubscriptionGroupConfig, TopicConfig, abandoned_destination,
+};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -250,7 +252,7 @@ impl Context {
         self.check_uncommitted(caller, record)
     }
 
-    /// Checks that the caller has `Get` on the topic, if `record` is another user's half message.
+    /// Checks that the caller has `Get` on the topic, if `record` is another user's transaction.
     /// `Sub` covers only committed messages.
     pub(crate) fn check_uncommitted(
         &self,
@@ -258,15 +260,12 @@ impl Context {
         record: &Record<'_>,
     ) -> Result<(), Failure> {
         let owner = record.properties().value(property::TRANSACTION_OWNER);
-        let topics = [
-            names::TRANSACTION_HALF_TOPIC,
-            names::TRANSACTION_GIVEN_UP_TOPIC,
-        ];
+        let half = (record.topic() == names::TRANSACTION_HALF_TOPIC).then(|| record.real_topic());
         if owner.is_some()
-            && topics.contains(&record.topic())
+            && let Some(topic) = half.or_else(|| abandoned_destination(record))
             && self.user_name(caller)?.as_deref() != owner
         {
-            self.check_message(caller, record.real_topic(), Actions::GET)?;
+            self.check_message(caller, topic, Actions::GET)?;
         }
         Ok(())
     }

@@ -124,20 +124,6 @@ fn without(record: &Record<'_>, removed: &str) -> Vec<u8> {
     properties
 }
 
-/// Returns the destination topic of a record, if it is an abandoned transaction or its letter.
-pub(crate) fn destination<'a>(record: &Record<'a>) -> Option<&'a str> {
-    let properties = record.properties();
-    let is_abandoned = match record.topic() {
-        TRANSACTION_GIVEN_UP_TOPIC => true,
-        // A client that consumes under the group's name leaves ordinary letters.
-        TRANSACTION_DLQ_TOPIC => properties.value(property::RETRY_TOPIC).is_none(),
-        _ => false,
-    };
-    properties
-        .value(property::REAL_TOPIC)
-        .filter(|_| is_abandoned)
-}
-
 /// Builds the write that opens an abandoned transaction again, with a check count of 0. If `message`
 /// is a waiting letter, the write also ends that wait.
 ///

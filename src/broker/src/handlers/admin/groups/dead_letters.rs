@@ -17,8 +17,8 @@ use quorumlog_protocol::frame::Reply;
 use quorumlog_protocol::message::{Record, offset_message_id};
 use quorumlog_protocol::names;
 use quorumlog_protocol::permission::PERM_READ;
-use quorumlog_store::Command;
 use quorumlog_store::format::pop::{Expected, Requeue};
+use quorumlog_store::{Command, abandoned_destination};
 
 use super::resend_rules::{self as rules, Obstacle, Readers};
 use crate::handlers::admin::Admin;
@@ -156,7 +156,7 @@ impl<'a> Group<'a> {
         let record = Record::stored(message);
         let (hot, position) = (record.properties().hot(), record.physical_offset() as u64);
         let offset_id = || offset_message_id(record.store_host(), position);
-        let of_transaction = abandoned::destination(&record);
+        let of_transaction = abandoned_destination(&record);
         let origin = of_transaction.map_or_else(|| self.origin_of(&record), Ok);
         Letter {
             offset: record.queue_offset(),
@@ -213,7 +213,7 @@ impl<'a> Group<'a> {
     /// Builds the operation that resends a dead letter. An abandoned transaction is opened again.
     fn resend(&self, message: &Bytes) -> Result<Write, Failure> {
         let refusal = |why: Obstacle| Cause::Failed.refusal(format!("cannot resend: {why}"));
-        let Some(topic) = abandoned::destination(&Record::stored(message)) else {
+        let Some(topic) = abandoned_destination(&Record::stored(message)) else {
             return self.requeue(message).map_err(refusal);
         };
         self.node
