@@ -229,6 +229,7 @@ reasons! {
          the consumers, or sends will be refused (docs/reference/retention.md#unread-messages)";
     group_holds(group, mib, command) =
         "{group} holds {mib} MiB of the log. To give up its unread messages, run `{command}`";
+    readers_unknown(why) = "no message expires, and sends will be refused. {why}";
     more_groups_hold(count) =
         "{count} consumer groups hold the log in all. `quorumlog group list` shows their lag";
     instances_hold(count, patterns) =

@@ -95,7 +95,7 @@ async fn pop(to: &Connection, group: &str) -> usize {
     popped.len()
 }
 
-async fn warnings(to: &Connection) -> String {
+pub async fn warnings(to: &Connection) -> String {
     let report = group_report_of(to).await;
     let all = report.reports().flat_map(|node| node.warnings.clone());
     all.collect::<Vec<_>>().join("\n")

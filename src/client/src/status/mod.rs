@@ -18,5 +18,7 @@ pub use self::backup::backup_warnings;
 pub use self::probe::{Expected, probe};
 pub use self::reports::*;
 pub use self::requests::{group_report, node_report};
-pub use self::retention::{DeletionEffect, LogHolder, ProtectionReport, RetentionLimits};
+pub use self::retention::{
+    DeletionEffect, LogHolder, ProtectionReport, RetentionLimits, UNKNOWN_READERS,
+};
 pub use self::unread::{FORCED_DELETION, depends_on_forced_deletion, older_candidates};

@@ -5,6 +5,10 @@ use quorumlog_config::live::Values;
 use quorumlog_protocol::patterns::GroupPatterns;
 use serde::{Deserialize, Serialize};
 
+/// The name of the consumer groups that a silent broker group may have, in `disposableGroups` and in
+/// the metrics.
+pub const UNKNOWN_READERS: &str = "unknown-readers";
+
 /// The findings of one node about the consumer groups that hold the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -30,6 +34,9 @@ pub struct ProtectionReport {
     pub abandoned_count: u64,
     /// The `fileReservedTime` that fits on the disk at the recent rate, if the present one does not.
     pub fitting_hours: Option<u32>,
+    /// The cause and the remedy, if this leader lets no message expire because of the readers in
+    /// other broker groups.
+    pub unknown_readers: Option<String>,
 }
 
 /// A consumer group whose unread messages keep retention from deleting segments.

@@ -441,6 +441,49 @@ impl Store {
         all
     }
 
+    /// Returns the readers of `topic` that have passed no retained message from the store time
+    /// `since_ms` on. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read.
+    pub fn absent_readers(
+        &self,
+        topic: &str,
+        since_ms: i64,
+        disposable: &GroupPatterns,
+    ) -> Result<Vec<String>, StoreError> {
+        let readers = self.readers_of(&[topic].into(), disposable);
+        let mut readers = Vec::from_iter(readers.into_iter().map(|(group, _)| group));
+        for queue in 0..self.topic(topic).map_or(0, |it| it.read_queues as i32) {
+            if readers.is_empty() {
+                break;
+            }
+            let recent = self.offset_by_time(topic, queue, since_ms, false)?;
+            let end = self.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
+            readers.retain(|group| {
+                let offset = self.consumer_offset(group, topic, queue);
+                offset.is_none_or(|offset| offset <= recent || offset > end)
+            });
+        }
+        Ok(readers)
+    }
+
+    /// Returns the store time of the oldest retained message of `topic`. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read.
+    pub fn first_store_time(&self, topic: &str) -> Result<Option<i64>, StoreError> {
+        let mut times = Vec::new();
+        for queue in 0..self.topic(topic).map_or(0, |it| it.read_queues as i32) {
+            if let Some((min, _)) = self.queue_bounds(topic, queue) {
+                times.extend(self.store_time_before(topic, queue, min + 1)?);
+            }
+        }
+        Ok(times.into_iter().min())
+    }
+
     /// Returns whether a trim that waits for POP messages will delete messages that `group` keeps.
     pub fn deferred_trim_deletes_unread(&self, group: &str) -> bool {
         let state = self.shared.read();

@@ -1,6 +1,7 @@
 //! The procedures of `quorumlog_migration` between quorumlog groups, on virtual time.
 
 mod fixture;
+mod readers;
 
 use quorumlog_client::RawRequest;
 use quorumlog_migration::{self as migration, MoveError};
@@ -8,8 +9,8 @@ use quorumlog_protocol::codes::request;
 
 use self::fixture::{Client, NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;
-use crate::messaging::unread::{EXPIRED, LITE_PULL, heartbeat, turn_over, update_group};
-use crate::security::fixture::{TIMEOUT, add_user, connect, identity};
+use crate::messaging::unread::{EXPIRED, turn_over, update_group};
+use crate::security::fixture::{add_user, connect, identity};
 
 const FIFO: &str = "+message.type=FIFO";
 const SAFE: [&str; 0] = [];
@@ -139,109 +140,6 @@ async fn an_abandoned_group_becomes_no_reader_in_a_new_group() {
         json_of(&site.new, readers).await["groupList"],
         json!(["stopped"])
     );
-}
-
-#[apply(simulated)]
-async fn a_topic_that_mqadmin_adds_to_another_group_keeps_its_messages_for_a_stopped_reader() {
-    let site = Site::start_with(1, &EXPIRED).await;
-    site.create_topic("").await;
-    site.create_group("stopped", json!({})).await;
-    site.create_group("released", json!({"attributes": {"+release.unread": "*"}}))
-        .await;
-    call_ok(&site.new, put_topic(TOPIC)).await;
-    site.send(NEW).await;
-    sleep(Duration::from_secs(2)).await;
-    turn_over(&site.new).await;
-    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(0));
-    let readers = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
-    assert_eq!(
-        json_of(&site.new, readers).await["groupList"],
-        json!(["stopped"])
-    );
-}
-
-#[apply(simulated)]
-async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_trim() {
-    for cause in ["no write queue", "a restart", "a stopped group"] {
-        let mut site = Site::start_with(1, &EXPIRED).await;
-        site.create_topic("").await;
-        site.create_group("stopped", json!({})).await;
-        let [old, new] = site.groups.get_mut();
-        if cause == "a stopped group" {
-            done(old.stop(0).await);
-        }
-        let queues = u8::from(cause != "no write queue");
-        call_ok(&site.new, put_topic(TOPIC).with("writeQueueNums", queues)).await;
-        match cause {
-            "a restart" => new.kill(0),
-            _ => sleep(Duration::from_secs(3)).await,
-        }
-        for (group, stopped) in [(&mut *old, "a stopped group"), (&mut *new, "a restart")] {
-            if cause == stopped {
-                done(group.start(0));
-                done(group.wait_in_sync(TIMEOUT).await);
-            }
-        }
-        site.new = Connection::open(new[0].address, TIMEOUT).await.unwrap();
-        call_ok(&site.new, put_topic(TOPIC)).await;
-        site.send(NEW).await;
-        sleep(Duration::from_secs(2)).await;
-        if cause == "no write queue" {
-            let readers = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
-            assert_eq!(
-                json_of(&site.new, readers).await["groupList"],
-                json!(["stopped"])
-            );
-        }
-        turn_over(&site.new).await;
-        let first = min_offset(&site.new, TOPIC, 0).await;
-        assert_eq!(first, Ok(0), "a deleted message after {cause}");
-    }
-}
-
-#[apply(simulated)]
-async fn a_running_pull_consumer_keeps_its_own_start_through_the_first_trim() {
-    let site = Site::start_with(1, &EXPIRED).await;
-    site.create_topic("").await;
-    call_ok(&site.new, put_topic(TOPIC)).await;
-    site.send(NEW).await;
-    sleep(Duration::from_secs(3)).await;
-    site.create_group("late", json!({})).await;
-    heartbeat(&site.new, "late", LITE_PULL).await;
-    turn_over(&site.new).await;
-    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(1));
-}
-
-#[apply(simulated)]
-async fn a_reader_that_may_not_be_created_has_time_to_be_created_before_the_first_trim() {
-    let keys = [&EXPIRED[..], &[("autoCreateSubscriptionGroup", "false")]].concat();
-    let site = Site::start_with(1, &keys).await;
-    site.create_topic("").await;
-    site.create_group("stopped", json!({})).await;
-    call_ok(&site.new, put_topic(TOPIC)).await;
-    site.send(NEW).await;
-    turn_over(&site.new).await;
-    update_group(&site.new, "stopped", json!({})).await;
-    for _ in 0..3 {
-        sleep(Duration::from_secs(50)).await;
-        assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(0));
-    }
-}
-
-#[apply(simulated)]
-async fn a_silent_name_server_delays_the_first_trim_of_a_topic_for_two_minutes() {
-    let mut site = Site::start_with(1, &EXPIRED).await;
-    site.create_topic("").await;
-    call_ok(&site.new, put_topic(TOPIC)).await;
-    site.send(NEW).await;
-    site.groups.get_mut()[0].kill_name_server();
-    turn_over(&site.new).await;
-    let request = Frame::request(request::DELETE_EXPIRED_COMMITLOG);
-    call_ok(&site.new, request).await;
-    sleep(Duration::from_secs(100)).await;
-    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(0));
-    sleep(Duration::from_secs(30)).await;
-    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(1));
 }
 
 #[apply(simulated)]

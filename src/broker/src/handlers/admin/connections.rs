@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::Admin;
 use crate::handlers::clients::registry::Connected;
-use crate::handlers::context::errors::truncate_for_remark;
+use crate::handlers::context::errors::{truncate_for_remark, unreadable};
 use crate::routing::endpoint::{Endpoint, admin};
 use crate::routing::request::Request;
 
@@ -98,20 +98,16 @@ fn all_producers(node: &Admin, _: &Request) -> Result<Reply, Failure> {
 }
 
 fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
-    let topic = request.frame().header.ext.required("topic")?;
+    let ext = &request.frame().header.ext;
+    let topic = ext.required("topic")?;
     let mut groups = node.store.groups_in(topic);
     groups.extend(node.clients.registry().subscribers(topic));
     let mut body = json!({"groupList": groups});
-    if request
-        .frame()
-        .header
-        .ext
-        .text(connections::READERS)
-        .is_some()
-    {
+    if ext.text(connections::READERS).is_some() {
+        let since_ms = ext.required_i64(connections::READERS)?;
         let disposable = &node.live().retention.disposable_groups;
-        let readers = Pacer::unblocking(|| node.store.readers_of(&[topic].into(), disposable));
-        body[connections::READERS] = readers.into_iter().map(|(group, _)| group).collect();
+        let readers = Pacer::unblocking(|| node.store.absent_readers(topic, since_ms, disposable));
+        body[connections::READERS] = readers.map_err(unreadable)?.into();
     }
     Ok(reply(body))
 }

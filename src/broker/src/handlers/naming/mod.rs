@@ -19,6 +19,7 @@ mod key_values;
 mod layout;
 mod local_group;
 mod queues;
+mod readers;
 mod registration;
 mod registry;
 mod relayed;
@@ -42,7 +43,8 @@ pub(crate) use self::endpoints::{
 };
 pub(crate) use self::layout::relay_recall;
 pub(crate) use self::local_group::relay_route;
-pub(crate) use self::queues::{Silent, has_other_groups, read_queues, readers_elsewhere};
+pub(crate) use self::queues::{has_other_groups, read_queues};
+pub(crate) use self::readers::Inquiry;
 pub use self::registration::BrokerName;
 pub(crate) use self::registration::{Registration, ServerKind, registration};
 pub(crate) use self::server::{NameServer, Standalone, expire_brokers};

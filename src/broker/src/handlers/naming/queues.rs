@@ -5,13 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use quorumlog_client::{ClientError, Connector, RawRequest, TopicRoute};
-use quorumlog_protocol::body::connections::READERS;
+use quorumlog_client::{ClientError, Connector, TopicRoute};
 use quorumlog_protocol::body::{MessageQueue, RouteBroker};
-use quorumlog_protocol::codes::{request, response};
+use quorumlog_protocol::codes::response;
 use quorumlog_protocol::names::QUEUES_MAX;
 use quorumlog_protocol::permission::PERM_READ;
-use serde_json::Value;
 use tokio::time::timeout;
 
 use super::Naming;
@@ -48,60 +46,6 @@ pub(crate) async fn read_queues(node: &Naming, topic: &str) -> Option<BTreeSet<M
 /// Returns whether [`other_groups`] finds any group.
 pub(crate) async fn has_other_groups(node: &Naming, topic: &str) -> Option<bool> {
     Some(!other_groups(node, topic).await?.is_empty())
-}
-
-/// The servers that have failed to respond in a series of questions. Each costs only one timeout.
-#[derive(Default)]
-pub(crate) struct Silent {
-    name_servers: bool,
-    groups: BTreeSet<String>,
-}
-
-/// Returns the consumer groups that hold the messages of a topic in the other broker groups, and
-/// whether all of those groups have responded. RocketMQ and 1.3.0 name no reader.
-pub(crate) async fn readers_elsewhere(
-    node: &Naming,
-    topic: &str,
-    silent: &mut Silent,
-) -> (BTreeSet<String>, bool) {
-    let groups = match silent.name_servers {
-        true => None,
-        false => other_groups(node, topic).await,
-    };
-    let Some(groups) = groups else {
-        silent.name_servers = true;
-        return (BTreeSet::new(), false);
-    };
-    let query = RawRequest::new(request::QUERY_TOPIC_CONSUME_BY_WHO)
-        .with("topic", topic)
-        .with(READERS, true);
-    let ask = async |address: &String| -> Result<Vec<String>, ClientError> {
-        let mut body: Value = connector(node)
-            .connect(address)
-            .await?
-            .call(&query)
-            .await?
-            .json()?;
-        Ok(serde_json::from_value(body[READERS].take()).unwrap_or_default())
-    };
-    let (mut readers, mut is_complete) = (BTreeSet::new(), true);
-    for group in groups.iter().filter(|group| !group.addresses.is_empty()) {
-        let first = select_ok(
-            group
-                .addresses
-                .values()
-                .map(|address| Box::pin(ask(address))),
-        );
-        if !silent.groups.contains(&group.name)
-            && let Ok((found, _)) = first.await
-        {
-            readers.extend(found);
-        } else {
-            silent.groups.insert(group.name.clone());
-            is_complete = false;
-        }
-    }
-    (readers, is_complete)
 }
 
 /// Returns the other broker groups that serve a topic, or `None` if no external name server

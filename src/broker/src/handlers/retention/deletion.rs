@@ -15,13 +15,14 @@ use quorumlog_config::RetentionConfig;
 use quorumlog_raft::{Position, Refusal, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{Command, Due, LetterRule, Store, StoreError, Survey, TrimPlan};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::dead_letters::{self, LetterPlan};
 use super::effect::is_purged;
 use super::fence::Ticket;
 use super::hindrance::Hindrance;
 use super::limits::CommonLimits;
+use super::questions::INTERVAL;
 use super::{Retention, agreement, holders, new_topics, offsets};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
@@ -68,7 +69,10 @@ pub(crate) async fn run(node: Proposing<Retention>) {
             Err(Refusal::DiskFull { .. } | Refusal::ReplicasFull) => {
                 Ok(Progress::HeldBack(Hindrance::NoSpace))
             }
-            _ if !node.routing.accepts(WriteKind::Reclaim) => Ok(Progress::Complete),
+            _ if !node.routing.accepts(WriteKind::Reclaim) => {
+                *node.unanswered.write() = None;
+                Ok(Progress::Complete)
+            }
             _ => round(&node, &mut planner).await,
         };
         let (hindrance, why) = match result {
@@ -162,7 +166,8 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     if is_requested || deletes_expired(keys, disk_percent, hour) {
         due.expired = expired(node, keys).await?;
     }
-    let asked = new_topics::before_trim(node, due.end()).await;
+    let asked = new_topics::before_trim(node, Some(node), due.end()).await;
+    *node.unanswered.write() = asked.clone().ok().flatten();
     if asked != Ok(None) {
         due.expired = 0;
     }
@@ -265,7 +270,7 @@ impl Target {
         keys: &RetentionConfig,
         due: Due,
     ) -> Result<Target, Failure> {
-        let ticket = node.fence.ticket(term(node));
+        let ticket = node.fence.ticket(node.term());
         let mut plan = TrimPlan {
             position: due.end(),
             ..TrimPlan::default()
@@ -284,10 +289,6 @@ impl Target {
             },
         })
     }
-}
-
-fn term(node: &Retention) -> u64 {
-    node.routing.group.view().borrow().term
 }
 
 /// Deletes segments up to `target`, as far as one round of copies permits. The segments up
@@ -440,7 +441,7 @@ async fn trim(
 ) -> Result<Option<bool>, Failure> {
     let (command, is_held) = trim_command(node, target, room).await?;
     if let Some(command) = command {
-        let Some(guard) = node.fence.admit_trim(target.ticket, term(node)) else {
+        let Some(guard) = node.fence.admit_trim(target.ticket, node.term()) else {
             return Ok(None);
         };
         let queued = node
@@ -513,13 +514,15 @@ pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Failure
         });
     }
     let mut expired = expired(node, &keys).await?;
-    if !new_topics::permits_trim(node, expired).await? {
+    // The request waits, so the questions have little time. The next round completes them.
+    let asked = timeout(INTERVAL, new_topics::before_trim(node, None, expired)).await;
+    if asked != Ok(Ok(None)) {
         expired = 0;
     }
     let target = Target::sparing_unread(node, &keys, Due { expired, forced: 0 }).await?;
     let (command, _) = trim_command(node, &target, Room::NONE).await?;
     let busy = || Failure::Busy("a consumer group is being changed: retry".into());
-    let guard = node.fence.admit_trim(target.ticket, term(node));
+    let guard = node.fence.admit_trim(target.ticket, node.term());
     let guards = vec![guard.ok_or_else(busy)?];
     node.expiry_requested.store(true, Ordering::Relaxed);
     Ok(Prepared::Write(Write {

@@ -3,7 +3,7 @@
 //! Only the leader's round can tell which cause applies. The other nodes copy its text from the
 //! leader's report, because the node of a producer adds it to a refusal.
 
-use quorumlog_client::status::LogHolder;
+use quorumlog_client::status::{LogHolder, UNKNOWN_READERS};
 
 use super::limits::Unreported;
 
@@ -31,11 +31,16 @@ pub(super) enum Hindrance {
     /// Holds a topic that has never been trimmed.
     #[error(
         "A name server or another broker group does not name the readers of topic {0}: start it, \
-         or give this node access to it (docs/reference/retention.md#unread-messages)"
+         give this node access to it, or run `quorumlog broker-group forget` if it is gone. To \
+         give up their messages, add {UNKNOWN_READERS} to disposableGroups \
+         (docs/reference/retention.md#readers-in-other-broker-groups)"
     )]
     UnknownReaders(String),
     /// Holds a group that this node may not create, and a topic that has never been trimmed.
-    #[error("Consumer group {0} reads topic {1} in another broker group: create that group here")]
+    #[error(
+        "Consumer group {0} reads topic {1} in another broker group: create that group here, or \
+         add it to disposableGroups"
+    )]
     MissingReader(String, String),
     /// Holds the group with the most letters in the segments that are due.
     #[error(

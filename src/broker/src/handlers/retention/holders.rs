@@ -131,6 +131,7 @@ fn examine(
         abandoned: survey.abandoned.iter().take(NAMED_MAX).cloned().collect(),
         abandoned_count: survey.abandoned.len() as u64,
         fitting_hours: half_ms.and_then(|half_ms| fitting_hours(keys, capacity, half_ms)),
+        unknown_readers: None,
     };
     Ok(Findings {
         survey,

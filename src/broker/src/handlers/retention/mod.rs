@@ -11,6 +11,7 @@ pub(super) mod limits;
 mod new_topics;
 pub(super) mod offsets;
 pub(super) mod protection;
+mod questions;
 mod recount;
 mod skipped;
 mod state;

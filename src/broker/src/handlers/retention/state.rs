@@ -6,29 +6,19 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::{Mutex, RwLock};
 use quorumlog_client::status::{DeletionEffect, ProtectionReport};
-use quorumlog_raft::Position;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::effect::EffectWatch;
 use super::fence::Fence;
 use super::hindrance::Hindrance;
 use super::limits::VoterLimits;
+use super::questions::Questions;
 use super::skipped::Skipped;
 use super::streaks::{Key, Streak};
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::naming::Naming;
 use crate::handlers::pending::Pending;
-
-/// The progress of the questions to other broker groups that precede a trim.
-#[derive(Default)]
-pub(super) struct Asked {
-    /// The end of the segments whose topics need no further question.
-    pub(super) end: Position,
-    /// The term and the start of an unbroken series of missing responses.
-    pub(super) failing_since: Option<(u64, Instant)>,
-}
 
 pub(crate) struct Retention {
     context: Arc<Context>,
@@ -46,7 +36,9 @@ pub(crate) struct Retention {
     /// The filters of the groups that lag. Only the leader has any.
     pub(super) streaks: Mutex<BTreeMap<Key, Streak>>,
     pub(super) skipped: Skipped,
-    pub(super) asked: Mutex<Asked>,
+    pub(super) questions: Mutex<Questions>,
+    /// The reason for which this leader's latest round has kept a question open.
+    pub(super) unanswered: RwLock<Option<Hindrance>>,
     /// The result of the latest round, if this node leads.
     pub(super) hindrance: RwLock<Option<Hindrance>>,
 }
@@ -69,7 +61,8 @@ impl Retention {
             has_protected: Notify::new(),
             streaks: Mutex::default(),
             skipped: Skipped::default(),
-            asked: Mutex::default(),
+            questions: Mutex::default(),
+            unanswered: RwLock::default(),
             hindrance: RwLock::default(),
             context,
             clients,
@@ -80,7 +73,14 @@ impl Retention {
 
     /// Returns the latest findings about the consumer groups that hold the log.
     pub fn protection_report(&self) -> ProtectionReport {
-        self.protection.read().clone()
+        ProtectionReport {
+            unknown_readers: self.unanswered.read().as_ref().map(Hindrance::to_string),
+            ..self.protection.read().clone()
+        }
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.routing.group.view().borrow().term
     }
 
     /// Returns why this leader's latest round could free no space, with the remedy.

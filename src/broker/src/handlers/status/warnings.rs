@@ -80,6 +80,7 @@ fn of_holders(found: &ProtectionReport) -> Vec<Reason> {
     } else if found.holder_count > found.holders.len() as u64 {
         warnings.push(reasons::more_groups_hold(found.holder_count));
     }
+    warnings.extend(found.unknown_readers.as_ref().map(reasons::readers_unknown));
     if !found.abandoned.is_empty() {
         let groups = found.abandoned.join(", ");
         warnings.push(reasons::groups_abandoned(found.abandoned_count, groups));

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
 use quorumlog_client::status::settings::Comparison;
-use quorumlog_client::status::{BackupResult, DeletionEffect, GroupReport, NodeReport, Probe};
+use quorumlog_client::status::{
+    BackupResult, DeletionEffect, GroupReport, NodeReport, Probe, UNKNOWN_READERS,
+};
 use quorumlog_client::tls::Acceptor;
 use quorumlog_config::{Config, WebConfig};
 use quorumlog_limits::Resource;
@@ -503,6 +505,13 @@ fn protection(out: &mut Series, report: &NodeReport) {
         let labels = &[("consumer_group", &*holder.group)];
         out.put("quorumlog_log_held", labels, 1.0);
         out.put("quorumlog_log_held_bytes", labels, holder.bytes as f64);
+    }
+    if found.unknown_readers.is_some() {
+        out.put(
+            "quorumlog_log_held",
+            &[("consumer_group", UNKNOWN_READERS)],
+            1.0,
+        );
     }
     if let Some(hours) = found.fitting_hours {
         out.put("quorumlog_fitting_retention_hours", &[], hours.into());

@@ -104,6 +104,7 @@ export default {
   deletion_frees_nothing: "磁盘接近写满，但删除日志段没有释放空间。请删除数据目录的硬链接或快照（docs/reference/retention.md#deletions-that-free-nothing）",
   log_held: "日志无法缩小，因为保留策略为 {groups} 保留了未读消息。请启动消费者，否则发送将被拒绝（docs/reference/retention.md#unread-messages）",
   group_holds: "{group} 占住了 {mib} MiB 日志。如要放弃它的未读消息，请运行 `{command}`",
+  readers_unknown: "没有消息会过期，发送将被拒绝。{why}",
   more_groups_hold: "共有 {count} 个消费者组占住日志。`quorumlog group list` 会显示它们的堆积量",
   instances_hold: "共有 {count} 个消费者组占住日志，其中许多前缀相同。如果每个组只属于应用的一个实例，请运行 `quorumlog config set 'disposableGroups={patterns}'`",
   groups_abandoned: "{count} 个已废弃的消费者组（如 {groups}）在消费者恢复之前不保留未读消息。如不再使用，请删除（docs/reference/retention.md#unread-messages）",

@@ -1,0 +1,58 @@
+//! The topics whose readers in other broker groups are not known yet. Pure state, without I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorumlog_raft::Position;
+use tokio::time::Instant;
+
+/// The shortest time between two questions about a new topic.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Questions {
+    /// The new topics, each with the time of its first and of its next question.
+    new: BTreeMap<String, (Instant, Instant)>,
+    /// The topics whose first message has been due for deletion.
+    due: BTreeSet<String>,
+    /// The term in which the segments up to the position were searched for such topics.
+    listed: (u64, Position),
+}
+
+impl Questions {
+    pub(super) fn open_new(&mut self, topic: String, now: Instant) {
+        self.new.insert(topic, (now, now));
+    }
+
+    /// Returns the new topics whose time has come. The pauses grow with the age of a question.
+    pub(super) fn take_turns(&mut self, now: Instant) -> Vec<String> {
+        let ready = self.new.iter_mut().filter(|(_, (_, next))| *next <= now);
+        let turns = ready.map(|(topic, (first, next))| {
+            *next = now + ((now - *first) / 8).min(PAUSE_MAX);
+            topic.clone()
+        });
+        turns.collect()
+    }
+
+    /// Returns the end of the segments whose topics this leader has listed.
+    pub(super) fn listed(&self, term: u64) -> Position {
+        let (then, end) = self.listed;
+        if then == term { end } else { 0 }
+    }
+
+    /// Adds the `topics` that begin in the segments up to `end`.
+    pub(super) fn open_due(&mut self, topics: Vec<String>, term: u64, end: Position) {
+        self.due.extend(topics);
+        self.listed = (term, self.listed(term).max(end));
+    }
+
+    pub(super) fn due(&self) -> BTreeSet<String> {
+        self.due.clone()
+    }
+
+    pub(super) fn close(&mut self, topic: &str) {
+        self.new.remove(topic);
+        self.due.remove(topic);
+    }
+}

@@ -1,0 +1,186 @@
+//! A topic that gains a broker group without a move keeps its readers.
+
+use quorumlog_protocol::codes::request;
+
+use super::fixture::{NEW, OLD, Site, TOPIC, put_topic};
+use crate::common::prelude::*;
+use crate::messaging::unread::{EXPIRED, turn_over, update_group, warnings};
+use crate::security::fixture::TIMEOUT;
+
+/// Waits, and keeps the connections from being closed as idle.
+async fn wait_minutes(site: &Site, minutes: u32) {
+    for _ in 0..minutes {
+        for to in [&site.old, &site.new, &site.naming] {
+            _ = tokio::time::timeout(Duration::from_secs(1), to.route(TOPIC)).await;
+        }
+        sleep(Duration::from_secs(60)).await;
+    }
+}
+
+async fn start(nodes: usize, more: &[(&str, &str)]) -> Site {
+    let keys = [&EXPIRED[..], more].concat();
+    let site = Site::start_with(nodes, &keys).await;
+    site.create_topic("").await;
+    site
+}
+
+async fn groups_in_new(site: &Site) -> Value {
+    let readers = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
+    json_of(&site.new, readers).await["groupList"].take()
+}
+
+async fn assert_waits(site: &Site, advice: &str) {
+    turn_over(&site.new).await;
+    call_ok(&site.new, Frame::request(request::DELETE_EXPIRED_COMMITLOG)).await;
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(0), "{advice}");
+    let warnings = warnings(&site.new).await;
+    assert!(warnings.contains(advice), "{warnings}");
+}
+
+async fn set(site: &Site, change: &str) {
+    let update = Frame::request(request::UPDATE_BROKER_CONFIG).with_body(change.to_string());
+    call_ok(&site.new, update).await;
+}
+
+#[apply(simulated)]
+async fn a_topic_that_mqadmin_adds_to_another_group_keeps_its_messages_for_a_stopped_reader() {
+    let site = Site::start_with(1, &EXPIRED).await;
+    site.create_topic("").await;
+    site.create_group("stopped", json!({})).await;
+    site.create_group("released", json!({"attributes": {"+release.unread": "*"}}))
+        .await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    site.send(NEW).await;
+    sleep(Duration::from_secs(2)).await;
+    turn_over(&site.new).await;
+    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(0));
+    let readers = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
+    assert_eq!(
+        json_of(&site.new, readers).await["groupList"],
+        json!(["stopped"])
+    );
+}
+
+#[apply(simulated)]
+async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_trim() {
+    for cause in ["no write queue", "a restart", "a stopped group"] {
+        let mut site = Site::start_with(1, &EXPIRED).await;
+        site.create_topic("").await;
+        site.create_group("stopped", json!({})).await;
+        let [old, new] = site.groups.get_mut();
+        if cause == "a stopped group" {
+            done(old.stop(0).await);
+        }
+        let queues = u8::from(cause != "no write queue");
+        call_ok(&site.new, put_topic(TOPIC).with("writeQueueNums", queues)).await;
+        match cause {
+            "a restart" => new.kill(0),
+            _ => sleep(Duration::from_secs(3)).await,
+        }
+        for (group, stopped) in [(&mut *old, "a stopped group"), (&mut *new, "a restart")] {
+            if cause == stopped {
+                done(group.start(0));
+                done(group.wait_in_sync(TIMEOUT).await);
+            }
+        }
+        site.new = Connection::open(new[0].address, TIMEOUT).await.unwrap();
+        call_ok(&site.new, put_topic(TOPIC)).await;
+        site.send(NEW).await;
+        sleep(Duration::from_secs(2)).await;
+        if cause == "no write queue" {
+            let readers = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
+            assert_eq!(
+                json_of(&site.new, readers).await["groupList"],
+                json!(["stopped"])
+            );
+        }
+        turn_over(&site.new).await;
+        let first = min_offset(&site.new, TOPIC, 0).await;
+        assert_eq!(first, Ok(0), "a deleted message after {cause}");
+    }
+}
+
+#[apply(simulated)]
+#[ignore = "is a long simulation"]
+async fn a_group_that_has_consumed_beside_the_new_queues_replays_nothing() {
+    let site = start(1, &[]).await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    site.send(NEW).await;
+    site.send(OLD).await;
+    wait_minutes(&site, 6).await;
+    site.send(OLD).await;
+    for (group, offset) in [("earlier", 1), ("later", 2)] {
+        site.create_group(group, json!({})).await;
+        let committed = site.old.commit_offset(group, TOPIC, 0, offset);
+        committed.await.unwrap();
+    }
+    turn_over(&site.new).await;
+    assert_eq!(groups_in_new(&site).await, json!(["earlier"]));
+}
+
+#[apply(simulated)]
+async fn a_reader_that_may_not_be_created_holds_the_log_until_it_exists() {
+    let site = start(1, &[("autoCreateSubscriptionGroup", "false")]).await;
+    site.create_group("stopped", json!({})).await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    site.send(NEW).await;
+    assert_waits(&site, "create that group here").await;
+    update_group(&site.new, "stopped", json!({})).await;
+    sleep(Duration::from_secs(3)).await;
+    assert_waits(&site, "group release stopped").await;
+    assert!(!warnings(&site.new).await.contains("no message expires"));
+}
+
+#[apply(simulated)]
+#[ignore = "is a long simulation"]
+async fn a_silent_name_server_holds_the_log_until_the_operator_gives_up_the_readers() {
+    let mut site = start(1, &[]).await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    site.send(NEW).await;
+    site.groups.get_mut()[0].kill_name_server();
+    for minutes in [0, 3] {
+        wait_minutes(&site, minutes).await;
+        assert_waits(&site, "add unknown-readers to disposableGroups").await;
+    }
+    set(&site, "disposableGroups=unknown-readers").await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(1));
+}
+
+#[apply(simulated)]
+async fn a_lost_broker_group_names_its_readers_when_it_returns() {
+    for cause in ["expiry", "a size limit", "a new leader"] {
+        let limit = [("fileReservedBytes", "1048576")];
+        let keys = &limit[..usize::from(cause == "a size limit")];
+        let mut site = start(if cause == "a new leader" { 3 } else { 1 }, keys).await;
+        site.create_group("stopped", json!({})).await;
+        site.groups.get_mut()[0].kill(0);
+        sleep(Duration::from_secs(1)).await;
+        call_ok(&site.new, put_topic(TOPIC)).await;
+        let message = Message::new(TOPIC, 0, "first", "body");
+        put(&site.new, &message).await;
+        match cause {
+            "expiry" => assert_waits(&site, "broker-group forget").await,
+            "a size limit" => {
+                turn_over(&site.new).await;
+                assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(1));
+            }
+            _ => {
+                sleep(Duration::from_secs(3)).await;
+                let route = site.naming.route(TOPIC).await.unwrap();
+                let new = &mut site.groups.get_mut()[1];
+                let leads = |at: &usize| {
+                    new[*at].address.to_string() == route.broker_datas[0].broker_addrs[&0]
+                };
+                let leader = (0..3).find(leads).unwrap();
+                new.kill(leader);
+                let other = new[(leader + 1) % 3].address;
+                site.new = Connection::open(other, TIMEOUT).await.unwrap();
+            }
+        }
+        done(site.groups.get_mut()[0].start(0));
+        sleep(Duration::from_secs(8)).await;
+        assert_eq!(groups_in_new(&site).await, json!(["stopped"]), "{cause}");
+    }
+}
