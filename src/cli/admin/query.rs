@@ -41,6 +41,9 @@ const NOT_STORED: u8 = 1;
 const INCOMPLETE: &str = "incomplete: further messages may match, because the query has reached a \
                           limit or the node may be behind. Query a unique id, or use --topic";
 
+const TRIMMED: &str = "retention has deleted the position of this id. A pending message or a dead \
+                       letter may have moved: query its key or its unique id";
+
 /// The request timeout. It exceeds the 15 s for which a node waits for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(17);
 /// The timeout of the request that finds a responsive node. That request needs no quorum.
@@ -204,7 +207,13 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientEr
     }
     let topic = args.topic.as_deref().unwrap_or_default();
     let found = node.query_messages(topic, &args.key).await?;
+    let first = info
+        .get("commitLogMinOffset")
+        .and_then(|it| it.parse().ok());
     Ok(match id {
+        Some((_, position)) if found.messages.is_empty() && is_ours && Some(position) < first => {
+            Answer::Unknown(TRIMMED.into())
+        }
         Some((host, _)) if found.messages.is_empty() && !is_ours => Answer::ForeignId(host.into()),
         _ => Answer::Messages(found),
     })

@@ -24,7 +24,7 @@ pub struct TopicRoute {
 }
 
 /// All brokers that are registered with a name server (RocketMQ's `ClusterInfo`).
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterInfo {
     /// The brokers, keyed by broker name.

@@ -40,7 +40,7 @@ async fn first(to: &Connection) -> i64 {
 }
 
 /// Returns the offset that the group has stored in a queue of `t`.
-async fn stored(to: &Connection, group: &str, queue: i32) -> Option<i64> {
+pub async fn stored(to: &Connection, group: &str, queue: i32) -> Option<i64> {
     let query = Frame::request(request::QUERY_CONSUMER_OFFSET)
         .with("consumerGroup", group)
         .with("topic", "t")

@@ -18,8 +18,8 @@ pub const CONFLICTING_TOPICS: &str = "conflictingTopics";
 pub const IS_DISPUTED: &str = "filterDisputed";
 
 /// An addition to RocketMQ's `GroupList`, if the request has a field of this name: the groups that
-/// hold the unread messages of the topic, and have passed no message from the store time in that
-/// field on.
+/// hold the unread messages of the topic, each with the store time of the latest retained message
+/// that it has passed.
 pub const READERS: &str = "readers";
 
 /// One connected client.

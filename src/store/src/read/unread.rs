@@ -441,30 +441,32 @@ impl Store {
         all
     }
 
-    /// Returns the readers of `topic` that have passed no retained message from the store time
-    /// `since_ms` on. May block on disk I/O.
+    /// Returns the readers of `topic`, each with the store time of the latest retained message that
+    /// it has passed. May block on disk I/O.
     ///
     /// # Errors
     ///
     /// Fails if the log or an index cannot be read.
-    pub fn absent_readers(
+    pub fn reader_times(
         &self,
         topic: &str,
-        since_ms: i64,
         disposable: &GroupPatterns,
-    ) -> Result<Vec<String>, StoreError> {
-        let readers = self.readers_of(&[topic].into(), disposable);
-        let mut readers = Vec::from_iter(readers.into_iter().map(|(group, _)| group));
-        for queue in 0..self.topic(topic).map_or(0, |it| it.read_queues as i32) {
-            if readers.is_empty() {
-                break;
+    ) -> Result<BTreeMap<String, Option<i64>>, StoreError> {
+        let (mut readers, mut times) = (BTreeMap::new(), BTreeMap::new());
+        for (group, _) in self.readers_of(&[topic].into(), disposable) {
+            let mut latest = None;
+            for queue in self.lag(&group, topic) {
+                let Some(offset) = queue.offset.filter(|offset| *offset <= queue.end) else {
+                    continue;
+                };
+                let time = match times.get(&(queue.queue, offset)) {
+                    Some(time) => *time,
+                    None => self.store_time_before(topic, queue.queue, offset)?,
+                };
+                times.insert((queue.queue, offset), time);
+                latest = latest.max(time);
             }
-            let recent = self.offset_by_time(topic, queue, since_ms, false)?;
-            let end = self.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
-            readers.retain(|group| {
-                let offset = self.consumer_offset(group, topic, queue);
-                offset.is_none_or(|offset| offset <= recent || offset > end)
-            });
+            readers.insert(group, latest);
         }
         Ok(readers)
     }

@@ -104,10 +104,9 @@ fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     groups.extend(node.clients.registry().subscribers(topic));
     let mut body = json!({"groupList": groups});
     if ext.text(connections::READERS).is_some() {
-        let since_ms = ext.required_i64(connections::READERS)?;
         let disposable = &node.live().retention.disposable_groups;
-        let readers = Pacer::unblocking(|| node.store.absent_readers(topic, since_ms, disposable));
-        body[connections::READERS] = readers.map_err(unreadable)?.into();
+        let readers = Pacer::unblocking(|| node.store.reader_times(topic, disposable));
+        body[connections::READERS] = json!(readers.map_err(unreadable)?);
     }
     Ok(reply(body))
 }

@@ -92,7 +92,7 @@ async fn query(node: &Admin, request: &Request) -> Result<Reply, Failure> {
         let mut search = KeySearch::selecting(query, store_host(node), move |record| {
             context.check_uncommitted(&caller, record).is_ok()
         });
-        if request.frame().header.ext.text(WITH_ABANDONED).is_some() {
+        if request.frame().header.ext.bool(WITH_ABANDONED)? == Some(true) {
             search = search.with_abandoned();
         }
         look_up(node, request, asked.unique, search).await?

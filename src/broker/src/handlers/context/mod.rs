@@ -6,6 +6,7 @@ pub(super) mod errors;
 mod headroom;
 pub(super) mod key_search;
 pub(crate) mod long_poll;
+pub(super) mod memory;
 mod node;
 pub(super) mod queue_limit;
 mod queue_read;

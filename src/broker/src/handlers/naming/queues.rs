@@ -59,10 +59,12 @@ pub(super) async fn other_groups(node: &Naming, topic: &str) -> Option<Vec<Route
         let first = select_ok(servers.map(|server| Box::pin(route(node, server, topic))));
         timeout(ANSWER_WITHIN, first).await.ok()?.ok()?.0
     };
-    brokers.retain(|broker| {
-        group_of(&broker.name) == broker.name && broker.name != node.config.broker_name
-    });
+    brokers.retain(|broker| is_other_group(node, &broker.name));
     Some(brokers)
+}
+
+pub(super) fn is_other_group(node: &Naming, name: &str) -> bool {
+    group_of(name) == name && name != node.config.broker_name
 }
 
 /// Returns a connector for requests to name servers and other broker groups.
@@ -70,7 +72,11 @@ pub(super) fn connector(node: &Naming) -> Connector {
     Connector::new(node.routing.group.env().net.clone(), ANSWER_WITHIN)
 }
 
-async fn route(node: &Naming, server: &str, topic: &str) -> Result<Vec<RouteBroker>, ClientError> {
+pub(super) async fn route(
+    node: &Naming,
+    server: &str,
+    topic: &str,
+) -> Result<Vec<RouteBroker>, ClientError> {
     match connector(node).connect(server).await?.route(topic).await {
         Err(error) if error.code() == Some(response::TOPIC_NOT_EXIST) => Ok(Vec::new()),
         route => route.map(brokers_of),

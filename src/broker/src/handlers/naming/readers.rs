@@ -1,97 +1,129 @@
 //! Asks the other broker groups which consumer groups read a topic there.
+//!
+//! Every name server that responds counts, because one that has restarted knows no lost group.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::select_ok;
-use quorumlog_client::{ClientError, RawRequest};
+use futures_util::future::join_all;
+use quorumlog_client::{ClientError, ClusterInfo, RawRequest};
 use quorumlog_protocol::body::RouteBroker;
 use quorumlog_protocol::body::connections::READERS;
 use quorumlog_protocol::codes::request;
 use serde_json::Value;
-use tokio::time::timeout;
 
 use super::Naming;
-use super::queues::{ANSWER_WITHIN, connector, other_groups};
+use super::queues::{connector, is_other_group, route};
+
+/// The readers of a topic, each with the store time of the latest message that it has passed.
+pub(crate) type Readers = BTreeMap<String, Option<i64>>;
 
 /// A series of questions, in which each silent server costs only one timeout.
 #[derive(Default)]
 pub(crate) struct Inquiry {
-    /// Whether the routes lack a broker group, once the name servers have been asked.
-    lacks_a_group: Option<bool>,
-    are_name_servers_silent: bool,
+    /// The external name servers that respond, once they have been asked.
+    name_servers: Option<Vec<String>>,
+    /// Whether the routes may lack a broker group.
+    is_partial: bool,
     silent_groups: BTreeSet<String>,
 }
 
 impl Inquiry {
-    /// Returns the other broker groups that serve a topic, and whether no further one can have it.
-    pub(crate) async fn other_groups(
-        &mut self,
-        node: &Naming,
-        topic: &str,
-    ) -> (Vec<RouteBroker>, bool) {
-        if !self.are_name_servers_silent {
-            if self.lacks_a_group.is_none() {
-                self.lacks_a_group = has_lost_group(node).await;
-            }
-            if let Some(lacks_a_group) = self.lacks_a_group
-                && let Some(mut groups) = other_groups(node, topic).await
-            {
-                groups.retain(|group| !group.addresses.is_empty());
-                return (groups, !lacks_a_group);
-            }
+    /// Returns the readers of a topic in the other broker groups, and whether there can be no
+    /// further one. RocketMQ and 1.3.0 name no reader.
+    pub(crate) async fn readers(&mut self, node: &Naming, topic: &str) -> (Readers, bool) {
+        // A slave may lack the latest readers.
+        let mut masters = BTreeMap::<String, Option<String>>::new();
+        for mut group in self.routes(node, topic).await {
+            let known = masters.entry(group.name).or_default();
+            *known = known.take().or(group.addresses.remove(&0));
         }
-        self.are_name_servers_silent = true;
-        (Vec::new(), false)
-    }
-
-    /// Returns the readers of a topic in `groups` that have consumed no message from `since_ms` on,
-    /// and whether all of those groups have responded. RocketMQ and 1.3.0 name no reader.
-    pub(crate) async fn readers(
-        &mut self,
-        node: &Naming,
-        groups: &[RouteBroker],
-        topic: &str,
-        since_ms: i64,
-    ) -> (Vec<String>, bool) {
-        let query = RawRequest::new(request::QUERY_TOPIC_CONSUME_BY_WHO)
-            .with("topic", topic)
-            .with(READERS, since_ms);
-        let ask = async |address: &String| -> Result<Vec<String>, ClientError> {
-            let connection = connector(node).connect(address).await?;
-            let mut body: Value = connection.call(&query).await?.json()?;
-            Ok(serde_json::from_value(body[READERS].take()).unwrap_or_default())
-        };
-        let (mut readers, mut is_complete) = (BTreeSet::new(), true);
-        for group in groups {
-            let asks = group.addresses.values().map(|to| Box::pin(ask(to)));
-            if !self.silent_groups.contains(&group.name)
-                && let Ok((found, _)) = select_ok(asks).await
+        masters.retain(|name, _| is_other_group(node, name));
+        let (mut readers, mut is_complete) = (Readers::new(), !self.is_partial);
+        for (name, master) in masters {
+            if let Some(master) = master.filter(|_| !self.silent_groups.contains(&name))
+                && let Ok(found) = ask(node, &master, topic).await
             {
-                readers.extend(found);
+                for (group, passed_ms) in found {
+                    let latest = readers.entry(group).or_default();
+                    *latest = passed_ms.max(*latest);
+                }
             } else {
-                self.silent_groups.insert(group.name.clone());
+                self.silent_groups.insert(name);
                 is_complete = false;
             }
         }
-        (Vec::from_iter(readers), is_complete)
+        (readers, is_complete)
+    }
+
+    /// Returns the brokers in the routes of all name servers.
+    async fn routes(&mut self, node: &Naming, topic: &str) -> Vec<RouteBroker> {
+        if node.config.name_servers.is_empty() {
+            let registry = node.brokers.lock();
+            let lost = registry.lost();
+            let mut lost = lost.iter().filter_map(|entry| entry.rsplit_once('/'));
+            self.is_partial = lost.any(|(cluster, name)| is_neighbour(node, cluster, name));
+            return registry.route(topic);
+        }
+        let servers = match self.name_servers.take() {
+            Some(servers) => servers,
+            None => self.find_name_servers(node).await,
+        };
+        let routes = join_all(servers.iter().map(|server| route(node, server, topic))).await;
+        let responses = servers.into_iter().zip(routes);
+        let responses = responses.filter_map(|(server, route)| Some((server, route.ok()?)));
+        let (servers, routes): (Vec<_>, Vec<_>) = responses.unzip();
+        self.is_partial |= servers.is_empty();
+        self.name_servers = Some(servers);
+        routes.into_iter().flatten().collect()
+    }
+
+    async fn find_name_servers(&mut self, node: &Naming) -> Vec<String> {
+        let ask = async |server: String| {
+            let connection = connector(node).connect(&server).await.ok()?;
+            Some((server, connection.cluster_info().await.ok()?))
+        };
+        let tables = join_all(node.live().name_servers.clone().into_iter().map(ask)).await;
+        let (servers, tables): (Vec<_>, Vec<_>) = tables.into_iter().flatten().unzip();
+        self.is_partial = lost(&tables).any(|(cluster, name)| is_neighbour(node, cluster, name));
+        servers
     }
 }
 
-/// Returns whether the name servers have lost another broker group of this node's cluster, or `None`
-/// if none of them responds in time.
-async fn has_lost_group(node: &Naming) -> Option<bool> {
-    let is_other = |(cluster, name): (&str, &str)| {
-        cluster == node.config.cluster && name != node.config.broker_name
+fn is_neighbour(node: &Naming, cluster: &str, name: &str) -> bool {
+    cluster == node.config.cluster && is_other_group(node, name)
+}
+
+/// Returns the cluster and the name of each group that one name server has lost, and none has.
+fn lost(tables: &[ClusterInfo]) -> impl Iterator<Item = &(String, String)> {
+    let is_listed = |name| {
+        tables
+            .iter()
+            .any(|it| it.broker_addr_table.contains_key(name))
     };
-    if node.config.name_servers.is_empty() {
-        let lost = node.brokers.lock().lost();
-        let mut lost = lost.iter().filter_map(|entry| entry.rsplit_once('/'));
-        return Some(lost.any(is_other));
+    let lost = tables.iter().flat_map(|table| &table.lost_brokers);
+    lost.filter(move |(_, name)| !is_listed(name))
+}
+
+async fn ask(node: &Naming, address: &str, topic: &str) -> Result<Readers, ClientError> {
+    let query = RawRequest::new(request::QUERY_TOPIC_CONSUME_BY_WHO)
+        .with("topic", topic)
+        .with(READERS, true);
+    let connection = connector(node).connect(address).await?;
+    let mut body: Value = connection.call(&query).await?.json()?;
+    Ok(serde_json::from_value(body[READERS].take()).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_lost_if_one_name_server_says_so_and_none_lists_it() {
+        let (restarted, mut remembers, mut lists) =
+            <(ClusterInfo, ClusterInfo, ClusterInfo)>::default();
+        remembers.lost_brokers.push(("c".into(), "a".into()));
+        lists.broker_addr_table.entry("a".into()).or_default();
+        let tables = [restarted, remembers, lists];
+        assert_eq!([1, 2, 3].map(|end| lost(&tables[..end]).count()), [0, 1, 0]);
     }
-    let ask = async |server: &String| connector(node).connect(server).await?.cluster_info().await;
-    let config = node.live();
-    let first = select_ok(config.name_servers.iter().map(|to| Box::pin(ask(to))));
-    let (info, _) = timeout(ANSWER_WITHIN, first).await.ok()?.ok()?;
-    let mut lost = info.lost_brokers.iter();
-    Some(lost.any(|(cluster, name)| is_other((cluster, name))))
 }

@@ -9,7 +9,7 @@ mod offset_commits;
 mod offsets;
 pub(super) mod parked;
 pub(super) mod read;
-pub(super) mod read_replica;
+mod read_replica;
 mod reconnections;
 pub(super) mod rules;
 mod state;

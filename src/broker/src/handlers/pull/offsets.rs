@@ -9,9 +9,9 @@ use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::Store;
 
 use super::Pulls;
-use super::read_replica::recent_bytes;
 use super::reconnections::{Watch, key_of};
 use crate::handlers::context::errors::unreadable;
+use crate::handlers::context::memory::recent_bytes;
 use crate::routing::endpoint::{Endpoint, client};
 use crate::routing::request::Request;
 

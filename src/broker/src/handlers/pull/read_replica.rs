@@ -1,27 +1,17 @@
 //! Chooses the replica for a consumer's next pull. As in RocketMQ, a consumer that lags by more
 //! than `accessMessageInMemoryMaxRatio` of the memory is sent to a follower.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
-use quorumlog_config::Config;
-use quorumlog_limits::machine_memory_bytes;
 use quorumlog_raft::Role;
 use quorumlog_store::SubscriptionGroupConfig;
 
 use super::Pulls;
+use crate::handlers::context::memory::recent_bytes;
 use crate::routing::Freshness;
-
-/// The memory of the machine or container in bytes, or 0 if it is unknown.
-static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| machine_memory_bytes().unwrap_or(0));
 
 /// The time until every client has refreshed its routes, which clients do every 30 s.
 const ROUTES_KNOWN_AFTER: Duration = Duration::from_secs(35);
-
-/// Returns the number of bytes at the end of the log within which a consumer is not slow.
-pub(crate) fn recent_bytes(config: &Config) -> u64 {
-    *MEMORY_BYTES / 100 * config.in_memory_percent
-}
 
 impl Pulls {
     /// Returns whether consumers should move to another node.
@@ -108,15 +98,5 @@ impl Pulls {
             node.node != self.id() && node.slave_read && in_sync.contains(&node.node)
         });
         followers.map(|node| node.broker_id).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn total_memory_is_read_from_procfs() {
-        assert!(*MEMORY_BYTES > 64 * 1024 * 1024);
     }
 }

@@ -31,7 +31,7 @@ pub(super) enum Hindrance {
     /// Holds a topic that has never been trimmed.
     #[error(
         "A name server or another broker group does not name the readers of topic {0}: start it, \
-         give this node access to it, or run `quorumlog broker-group forget` if it is gone. To \
+         give both groups one cluster secret, or run `quorumlog broker-group forget` if it is gone. To \
          give up their messages, add {UNKNOWN_READERS} to disposableGroups \
          (docs/reference/retention.md#readers-in-other-broker-groups)"
     )]

@@ -2,7 +2,7 @@
 //!
 //! `mqadmin updateTopic` adds a topic to another broker group, and producers then use its queues. A
 //! stopped consumer group has no offset there, so it would hold nothing, and could start at the end.
-//! The nodes therefore ask the other groups for their readers, and the leader stores the first
+//! The nodes therefore ask the other groups for their readers, and the leader stores
 //! offsets for them. A question stays open until every group has responded, and no reader lacks its
 //! offsets. Two events open it:
 //!
@@ -17,14 +17,15 @@ use quorumlog_client::status::UNKNOWN_READERS;
 use quorumlog_protocol::names::{group_of, is_system_topic};
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
-use quorumlog_store::Command;
+use quorumlog_store::{Command, Store, StoreError};
 use tokio::time::{Instant, sleep};
 
+use super::Retention;
 use super::hindrance::Hindrance;
 use super::questions::INTERVAL;
-use super::{Retention, offsets};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
+use crate::handlers::context::memory::recent_bytes;
 use crate::handlers::naming::Inquiry;
 use crate::handlers::pending::delivery::{self, PIPELINE};
 use crate::routing::write::Write;
@@ -121,57 +122,85 @@ async fn ask(
     Ok(hindrance)
 }
 
-/// Returns the writes that start the readers of the other broker groups at the first message, and
+/// Returns the writes that give the readers of the other broker groups an offset in each queue, and
 /// the reason for which further readers may be missing.
-///
-/// A group that has consumed long after that message has found these queues, and chosen its start.
-/// It would replay the older messages, so the other groups omit it.
 async fn missing_offsets(
     node: &Retention,
     topic: &str,
     inquiry: &mut Inquiry,
 ) -> Result<(Vec<Write>, Option<Hindrance>), Failure> {
-    let queues = 0..node
-        .store
-        .topic(topic)
-        .map_or(0, |it| it.read_queues as i32);
-    if queues.is_empty() {
+    let count = node.store.topic(topic).map_or(0, |it| it.read_queues);
+    if count == 0 {
         return Ok((Vec::new(), None));
     }
-    let (others, is_complete) = inquiry.other_groups(&node.naming, topic).await;
-    let (groups, have_responded) = match others.is_empty() {
-        true => (Vec::new(), true),
-        false => {
-            let name = topic.to_string();
-            let first_ms = node.blocking(move |store| store.first_store_time(&name));
-            let first_ms = first_ms.await?.map_err(unreadable)?.unwrap_or(i64::MAX);
-            let since_ms = first_ms.saturating_add(DISCOVERY.as_millis() as i64);
-            inquiry
-                .readers(&node.naming, &others, topic, since_ms)
-                .await
-        }
-    };
+    let (readers, is_complete) = inquiry.readers(&node.naming, topic).await;
     let holds = |group: &str| {
         let disposable = node.voter_limits.common(node).keys.disposable_groups;
         !disposable.matches(group)
     };
-    let waits = !(is_complete && have_responded) && holds(UNKNOWN_READERS);
+    let waits = !is_complete && holds(UNKNOWN_READERS);
     let mut hindrance = waits.then(|| Hindrance::UnknownReaders(topic.into()));
     let mut writes = Vec::new();
-    for name in groups {
-        if node.store.has_offsets(&name, topic) {
+    for (name, passed_ms) in readers {
+        let is_missing = |queue: &i32| node.store.consumer_offset(&name, topic, *queue).is_none();
+        let queues = Vec::from_iter((0..count as i32).filter(is_missing));
+        if queues.is_empty() {
             continue;
         }
         match node.group_or_new(&name) {
-            Ok(group) => writes.push(Write {
-                first: vec![Command::EnsureGroup(group)],
-                // A trim waits for these offsets, so a full disk accepts them.
-                kind: WriteKind::Reclaim,
-                ..offsets::start_at_first(&node.store, &name, topic, queues.clone()).into()
-            }),
+            Ok(group) => {
+                let (topic, recent) = (topic.to_string(), recent_bytes(&node.config));
+                let start = node.blocking(move |store| {
+                    start_command(store, name, topic, queues, passed_ms, recent)
+                });
+                writes.push(Write {
+                    first: vec![Command::EnsureGroup(group)],
+                    // A trim waits for these offsets, so a full disk accepts them.
+                    kind: WriteKind::Reclaim,
+                    ..start.await?.map_err(unreadable)?.into()
+                });
+            }
             Err(_) if !holds(&name) => {}
             Err(_) => hindrance = Some(Hindrance::MissingReader(name, topic.into())),
         }
     }
     Ok((writes, hindrance))
+}
+
+/// Returns the command that stores a reader's [`start_time`] in `queues`. May block.
+fn start_command(
+    store: &Store,
+    group: String,
+    topic: String,
+    queues: Vec<i32>,
+    passed_ms: Option<i64>,
+    recent: u64,
+) -> Result<Command, StoreError> {
+    let first_ms = store.first_store_time(&topic)?;
+    let mut offsets = Vec::new();
+    for queue in queues {
+        let (min, _) = store.queue_bounds(&topic, queue).unwrap_or((0, 0));
+        let behind = store.bytes_behind(&topic, queue, min);
+        let offset = match start_time(first_ms, passed_ms, behind <= Some(recent)) {
+            Some(ms) => store.offset_by_time(&topic, queue, ms, false)?,
+            None => min,
+        };
+        offsets.push((queue, offset));
+    }
+    Ok(Command::ResetOffsets {
+        group,
+        topic,
+        offsets: offsets.into_iter().collect(),
+        by_pull: false,
+    })
+}
+
+/// Returns the store time at which a reader starts a queue, or `None` for its first message.
+///
+/// A group that has passed a message elsewhere long after this topic's first one may have been
+/// created since, at the end of the queues. It must not replay the older messages, unless the queue
+/// `is_recent`: every new consumer starts such a queue at its first message.
+fn start_time(first_ms: Option<i64>, passed_ms: Option<i64>, is_recent: bool) -> Option<i64> {
+    let found_ms = first_ms? + DISCOVERY.as_millis() as i64;
+    passed_ms.filter(|passed_ms| *passed_ms >= found_ms && !is_recent)
 }

@@ -4,7 +4,7 @@ use quorumlog_protocol::codes::request;
 
 use super::fixture::{NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;
-use crate::messaging::unread::{EXPIRED, turn_over, update_group, warnings};
+use crate::messaging::unread::{EXPIRED, stored, turn_over, update_group, warnings};
 use crate::security::fixture::TIMEOUT;
 
 /// Waits, and keeps the connections from being closed as idle.
@@ -103,20 +103,38 @@ async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_
 
 #[apply(simulated)]
 #[ignore = "is a long simulation"]
-async fn a_group_that_has_consumed_beside_the_new_queues_replays_nothing() {
-    let site = start(1, &[]).await;
-    call_ok(&site.new, put_topic(TOPIC)).await;
-    site.send(NEW).await;
-    site.send(OLD).await;
-    wait_minutes(&site, 6).await;
-    site.send(OLD).await;
-    for (group, offset) in [("earlier", 1), ("later", 2)] {
-        site.create_group(group, json!({})).await;
-        let committed = site.old.commit_offset(group, TOPIC, 0, offset);
-        committed.await.unwrap();
+async fn a_group_that_has_consumed_long_after_the_first_message_replays_no_more_than_a_new_one() {
+    for (ratio, expected) in [("0", [0, 1]), ("40", [0, 0])] {
+        let site = start(1, &[("accessMessageInMemoryMaxRatio", ratio)]).await;
+        call_ok(&site.new, put_topic(TOPIC)).await;
+        site.send(NEW).await;
+        site.send(OLD).await;
+        wait_minutes(&site, 6).await;
+        site.send(OLD).await;
+        for (group, offset) in [("earlier", 1), ("later", 2)] {
+            site.create_group(group, json!({})).await;
+            let committed = site.old.commit_offset(group, TOPIC, 0, offset);
+            committed.await.unwrap();
+        }
+        site.send(NEW).await;
+        turn_over(&site.new).await;
+        let starts = [
+            stored(&site.new, "earlier", 0).await,
+            stored(&site.new, "later", 0).await,
+        ];
+        assert_eq!(starts, expected.map(Some), "{ratio}");
     }
-    turn_over(&site.new).await;
-    assert_eq!(groups_in_new(&site).await, json!(["earlier"]));
+}
+
+#[apply(simulated)]
+async fn an_offset_in_one_new_queue_does_not_hide_the_others() {
+    let site = start(1, &[]).await;
+    site.create_group("g", json!({})).await;
+    call_ok(&site.new, put_topic(TOPIC).with("readQueueNums", 2)).await;
+    update_group(&site.new, "g", json!({})).await;
+    site.new.commit_offset("g", TOPIC, 0, 0).await.unwrap();
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(stored(&site.new, "g", 1).await, Some(0));
 }
 
 #[apply(simulated)]
