@@ -145,13 +145,19 @@ impl Facts {
         if self.is_witness || self.since_resignation >= MARKED_FOR {
             return false;
         }
-        let is_paused = self.since_resignation < self.lease * GIVING_WAY_LEASES;
+        let has_successor = self.since_contact < self.since_resignation;
+        let is_paused = !has_successor && self.since_resignation < self.lease * GIVING_WAY_LEASES;
         if candidate.node != self.view.node {
             // Raft would reject this candidate too. Its timer would then wait for the longer log.
             return is_paused && candidate.last < self.last;
         }
+        let view = &self.view;
+        let is_rival = |voter: &NodeId| {
+            *voter != view.node && Some(*voter) != view.leader && !view.witnesses.contains(voter)
+        };
         // The timer of another voter expires within two leases.
-        is_paused || self.since_contact < 2 * self.lease + CAMPAIGN_STEP
+        let is_early = self.since_contact < 2 * self.lease + CAMPAIGN_STEP;
+        is_paused || (is_early && view.voters.iter().any(is_rival))
     }
 
     /// Decides when this voter campaigns if no leader contacts it.

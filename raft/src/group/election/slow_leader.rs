@@ -6,10 +6,10 @@
 //!    distinguish its own bad cable from bad links everywhere, so it *gives way* once. It
 //!    first waits as long as an election can take, so that a brief fault causes no longer outage.
 //! 2. It checks that a data voter which has not given way reaches a majority without it.
-//! 3. It resigns as a witness does, and pauses. A transfer would need its whole log to cross the
-//!    bad link. A follower that finds the resignation in its status drops the entries that are
-//!    still on their way, because they would renew its lease. If no other voter wins, the node
-//!    campaigns again.
+//! 3. It resigns as a witness does, and pauses until another node leads. A transfer would need its
+//!    whole log to cross the bad link. A follower that finds the resignation in its status drops the
+//!    entries that are still on their way, because they would renew its lease. If no other voter
+//!    wins, the node campaigns again.
 //! 4. For 30 minutes, its status has a mark. It does not give way again, campaigns later than the
 //!    other voters, and is no automatic successor. With equally bad links, n voters therefore change
 //!    their leader at most n - 1 times. The mark is not replicated, and ends with the process.

@@ -179,6 +179,9 @@ fn a_voter_that_has_given_way_pauses_and_then_campaigns_last() {
     for (resigned_ms, contact_ms, expected) in [
         (4799, 9000, Err(GaveWay)),
         (4800, 9000, Ok(OnTimeout)),
+        // Another node has led since the resignation.
+        (2000, 659, Err(GaveWay)),
+        (2000, 660, Ok(OnTimeout)),
         (60_000, 659, Err(GaveWay)),
         (60_000, 660, Ok(OnTimeout)),
         (1_800_000, 0, Ok(OnTimeout)),
@@ -192,6 +195,14 @@ fn a_voter_that_has_given_way_pauses_and_then_campaigns_last() {
         );
         assert_eq!(facts.may_support(facts.best_peer().unwrap()), Ok(()));
     }
+}
+
+#[test]
+fn a_voter_that_has_given_way_waits_for_no_witness_when_its_successor_fails() {
+    let mut facts = facts("resigned disconnected");
+    assert_eq!(facts.next_campaign(), Err(GaveWay));
+    facts.view.witnesses = vec![2];
+    assert_eq!(facts.next_campaign(), Ok(Campaign::After(ms(160))));
 }
 
 #[test]
