@@ -104,7 +104,9 @@ async fn group_settings_are_validated_and_survive_a_failover() {
     let first = json_of(&broker, page(0)).await;
     cluster.create_topic("between", 1).await;
     let second = json_of(&broker, page(1)).await;
-    assert_eq!(first["subscriptionGroupTable"], json!({"g": settings}));
+    assert_eq!(first["subscriptionGroupTable"]["g"], settings);
+    // Java's admin client would not ask for a last page with one row.
+    assert_eq!(first["subscriptionGroupTable"]["h"]["retryMaxTimes"], 16);
     assert_eq!(second["subscriptionGroupTable"]["h"]["retryMaxTimes"], 16);
     assert_eq!(first["dataVersion"], second["dataVersion"]);
     let topics = json_of(&broker, Frame::request(request::GET_ALL_TOPIC_CONFIG)).await;

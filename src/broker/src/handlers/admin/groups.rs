@@ -128,8 +128,8 @@ fn topics_of_group(node: &Admin, request: &Request) -> Result<Reply, Failure> {
 }
 
 fn all_groups(node: &Admin, request: &Request) -> Result<Reply, Failure> {
-    let (known, most) = requested_page(request, "groupSeq", "maxGroupNum")?;
     let all: Vec<_> = node.store.groups().into_iter().map(settings).collect();
+    let (known, most) = requested_page(request, "groupSeq", "maxGroupNum", all.len())?;
     let reply = Reply::new(response::SUCCESS).with("totalGroupNum", all.len());
     Ok(reply.with_body(group_table(&all, known, most)))
 }

@@ -144,8 +144,8 @@ fn one_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
 
 /// Returns a page of topic configurations. `topicSeq` is the number of topics to skip.
 fn all_topics(node: &Admin, request: &Request) -> Result<Reply, Failure> {
-    let (known, most) = requested_page(request, "topicSeq", "maxTopicNum")?;
     let topics = node.store.topics();
+    let (known, most) = requested_page(request, "topicSeq", "maxTopicNum", topics.len())?;
     // A client restarts from the first page if the version changes between two pages.
     let version = crc32c(&json(&topics));
     let page: Vec<_> = topics.iter().skip(known).take(most).map(settings).collect();
@@ -160,16 +160,16 @@ pub(crate) fn requested_page(
     request: &Request,
     known: &'static str,
     most: &'static str,
+    total: usize,
 ) -> Result<(usize, usize), Failure> {
     let count = |field| {
         let asked = request.frame().header.ext.i32(field);
         let asked = asked.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
         Ok::<_, Failure>(asked.and_then(|count| usize::try_from(count).ok()))
     };
-    Ok((
-        count(known)?.unwrap_or(0),
-        count(most)?.unwrap_or(usize::MAX),
-    ))
+    let (known, most) = (count(known)?.unwrap_or(0), count(most)?.unwrap_or(total));
+    // Java's admin client, 5.3.4 to 5.5.1, does not ask for a last page with one row.
+    Ok((known, most + usize::from(known + most + 1 == total)))
 }
 
 /// Returns whether a topic is a system topic, which requests may not create, update or delete.

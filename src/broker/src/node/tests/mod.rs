@@ -469,7 +469,7 @@ async fn topic_configurations_are_returned_in_pages() {
     })
     .await;
     let total = store.topics().len();
-    let last = (total - 1).to_string();
+    let last = (total - 2).to_string();
     let mut all = Vec::new();
     for page in [("0", last.as_str()), (&last, "7")] {
         let fields = [("topicSeq", page.0), ("maxTopicNum", page.1)];
