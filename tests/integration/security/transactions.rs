@@ -162,3 +162,21 @@ async fn a_transaction_from_before_authentication_has_no_owner() {
     let check = next_check(&ann).await.unwrap();
     ann.call(check.end_transaction("g", true)).await.unwrap();
 }
+
+#[apply(simulated)]
+async fn the_list_of_transactions_shows_keys_only_to_a_reader_of_their_topic() {
+    let cluster = secured(Setup::default()).await;
+    let [root, ann, _eve] = users(&cluster).await;
+    begin(&ann).await;
+    add_user(&root, "monitor", None).await;
+    let entry = json!({"resource": "Cluster:*", "actions": ["Get"], "decision": "Allow"});
+    let body = json!({"policies": [{"entries": [entry]}]});
+    let allow = Frame::request(request::AUTH_CREATE_ACL).with("subject", "User:monitor");
+    call_ok(&root, allow.with_body(body.to_string())).await;
+    let monitor = connect(&identity("monitor"), root.peer()).await;
+    for (user, expected) in [(&root, json!("key")), (&monitor, Value::Null)] {
+        let list = Frame::request(request::LIST_TRANSACTIONS).with("producerGroup", "g");
+        let row = &json_of(user, list).await["transactions"][0];
+        assert_eq!((&row["topic"], &row["uniqueKey"]), (&json!("t"), &expected));
+    }
+}

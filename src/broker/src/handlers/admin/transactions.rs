@@ -75,7 +75,12 @@ async fn list(node: &Admin, request: &Request) -> Result<Reply, Failure> {
             .map_or(0, |(_, end)| end);
         let (halves, open) = select(node, request, LISTED_MAX).await?;
         let found = transactions::read(node, halves).await?;
-        let rows = Vec::from_iter(found.iter().map(|(half, message)| describe(half, message)));
+        let row = |(half, message): &(Half, Bytes)| {
+            let record = Record::stored(message);
+            let may_read = node.check_record(&request.caller, &record, needs::READ);
+            describe(half, &record, may_read.is_ok())
+        };
+        let rows = Vec::from_iter(found.iter().map(row));
         json!({"open": open, "endId": end_id, "transactions": rows})
     } else {
         let listed = node.query(request, |store| {
@@ -91,14 +96,13 @@ async fn list(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
 }
 
-fn describe(half: &Half, message: &Bytes) -> Value {
-    let record = Record::stored(message);
+fn describe(half: &Half, record: &Record<'_>, shows_keys: bool) -> Value {
     let hot = record.properties().hot();
     json!({
         "id": half.id,
         "topic": &*half.topic,
-        "uniqueKey": hot.unique_key,
-        "keys": hot.keys,
+        "uniqueKey": hot.unique_key.filter(|_| shows_keys),
+        "keys": hot.keys.filter(|_| shows_keys),
         "storeTimestamp": record.store_ms(),
         "checks": half.stage.checks,
     })
