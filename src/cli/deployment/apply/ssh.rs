@@ -23,7 +23,7 @@ use serde_json::json;
 use super::machines::{Change, Fact, Host, HostError, Machines, NEW_PACKAGE, Script};
 use crate::client::{RequestError, call_with, group_report};
 use crate::deployment::draft::properties;
-use crate::deployment::files::{HostFiles, install_script};
+use crate::deployment::files::{HostFiles, install_script, quoted};
 use crate::deployment::revision::Revision;
 
 /// A silent machine ends its connection after 30 s.
@@ -114,9 +114,7 @@ impl Shell {
         let mut script =
             String::from("set -e; dir=$(mktemp -d -p /run); trap 'rm -rf $dir' EXIT; cd $dir\n");
         for (name, text) in files.clone().into_iter().chain([install]) {
-            // `echo` is part of the shell, so no list of processes shows a secret.
-            let encoded = BASE64_STANDARD.encode(text);
-            script += &format!("mkdir -p $(dirname {name}); echo {encoded} | base64 -d >{name}\n");
+            script += &write_file(&name, &text);
         }
         // The step writes to a file, so that the end of the connection does not interrupt it.
         self.run(&format!(
@@ -124,6 +122,13 @@ impl Shell {
              status=$?; cat log; exit $status)"
         ))
     }
+}
+
+/// Returns the line of a script that writes a file.
+fn write_file(name: &str, text: &str) -> String {
+    // `echo` is part of the shell, so no list of processes shows a secret.
+    let (name, encoded) = (quoted(name), BASE64_STANDARD.encode(text));
+    format!("mkdir -p -- \"$(dirname -- {name})\"; echo {encoded} | base64 -d >{name}\n")
 }
 
 impl Drop for Shell {
@@ -342,5 +347,21 @@ impl Machines for Ssh {
     fn show(&mut self, line: &str) {
         // A closed output must not end the run between two steps.
         let _ = writeln!(io::stdout(), "{line}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_a_file_is_no_command() {
+        let dir = tempfile::tempdir().unwrap();
+        let name = "security/a$(touch ran) `touch ran`;'b\".conf";
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &write_file(name, "text")]);
+        assert!(shell.current_dir(&dir).status().unwrap().success());
+        let read = |name| std::fs::read_to_string(dir.path().join(name)).ok();
+        assert_eq!((read(name), read("ran")), (Some("text".into()), None));
     }
 }
