@@ -730,12 +730,16 @@ pub(super) fn is_read(name: &str) -> bool {
 /// Returns the known key with the most similar name, if one is similar enough to be a typo.
 pub(super) fn nearest(key: &str) -> Option<&'static str> {
     let wanted = key.to_ascii_lowercase();
+    let tolerance = |name: &str| 1 + name.len() / 6;
+    let length = wanted.chars().count();
     names()
+        // The distance costs the product of the two lengths.
+        .filter(|name| name.len().abs_diff(length) <= tolerance(name))
         .map(|name| {
             let distance = strsim::damerau_levenshtein(&wanted, &name.to_ascii_lowercase());
             (distance, name)
         })
-        .filter(|(distance, name)| *distance <= 1 + name.len() / 6)
+        .filter(|(distance, name)| *distance <= tolerance(name))
         .min()
         .map(|(_, name)| name)
 }

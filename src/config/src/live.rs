@@ -15,6 +15,7 @@ use super::read::ConfigError;
 use super::{keys, properties};
 
 const VALUE_BYTES_MAX: usize = 128;
+const TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// Extension field of `GET_BROKER_CONFIG`. If a request has the field, the response has it too: a
 /// properties text with the startup value of each key that was set at run time.
@@ -26,6 +27,9 @@ pub type Values = BTreeMap<String, String>;
 /// The reason why a run-time change is rejected, as a message for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
+    /// The request is too long.
+    #[error("the request is longer than {TEXT_BYTES_MAX} bytes: send only the keys that change")]
+    TooLarge,
     /// The request is not a properties text.
     #[error("line {0} contains an invalid escape sequence")]
     Escape(usize),
@@ -48,6 +52,9 @@ pub enum ChangeError {
 /// Returns a message for the operator if any key cannot be changed at run time, or if any value is
 /// invalid.
 pub fn read_changes(text: &str) -> Result<Values, ChangeError> {
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(ChangeError::TooLarge);
+    }
     let asked = properties::parse(text).map_err(ChangeError::Escape)?;
     let changes: Values = asked
         .into_iter()
@@ -422,6 +429,7 @@ mod tests {
             ("sendMessageThreadPoolNums=4", "there are no thread pools"),
             ("brokerPermision=4", "did you mean brokerPermission?"),
             ("x=1", "x is unknown"),
+            (&"a=1\n".repeat(20_000), "is longer than"),
             ("enablePropertyFilter=yes", "neither true nor false"),
             (
                 "enablePropertyFilter=true\\nlistenPort=1",

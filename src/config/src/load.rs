@@ -20,6 +20,9 @@ const MESSAGE_BYTES_MAX: u64 = quorumlog_protocol::message::BODY_BYTES_MAX as u6
 /// The longest allowed delay of a delay level, in seconds.
 const DELAY_SECONDS_MAX: u64 = 1_000 * 86_400;
 
+/// The maximum number of errors that one check of a file reports.
+const ERRORS_MAX: usize = 50;
+
 impl Config {
     /// Reads and validates a properties file.
     ///
@@ -203,7 +206,8 @@ fn all_errors(
     let mut removed: Vec<String> = Vec::new();
     let mut wrong = first.clone();
     let mut errors = vec![first];
-    loop {
+    // Each round reads the whole text again.
+    for _ in 1..ERRORS_MAX {
         let variable = variables
             .0
             .iter()
@@ -227,6 +231,7 @@ fn all_errors(
         }
         wrong = next;
     }
+    errors
 }
 
 fn trace_topic(source: &Source<'_>) -> Result<Option<String>, ConfigError> {

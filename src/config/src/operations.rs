@@ -215,6 +215,25 @@ mod tests {
     }
 
     #[test]
+    fn a_warning_omits_a_secret_on_a_line_of_its_own() {
+        for text in ["hunter2", "hunter2==", "hunter2\nhunter2"] {
+            let warnings = parse(text).unwrap().warnings.concat();
+            assert!(
+                warnings.contains("no known key") && !warnings.contains("hunter2"),
+                "{warnings}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_configuration_beyond_its_limits_is_refused() {
+        for text in ["a=1\n".repeat(10_000), "a".repeat(2 << 20)] {
+            let problem = parse(&text).unwrap_err();
+            assert!(problem.contains("has more than"), "{problem}");
+        }
+    }
+
+    #[test]
     fn a_warning_omits_the_value_of_an_unknown_key() {
         let warnings = parse("tlsKeyPassword=hunter2").unwrap().warnings.concat();
         assert!(

@@ -4,6 +4,8 @@
 //! Callers pass only literal names, so the content of a file cannot cause that panic.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,6 +14,10 @@ use quorumlog_protocol::names::FRONT;
 use super::keys::{self, DefaultValue, Key, Kind, is_public};
 use super::properties::variables::Variables;
 use super::properties::{self, Property};
+
+const FILE_BYTES_MAX: usize = 1 << 20;
+/// RocketMQ's complete configuration has fewer than 1,000 keys.
+const PROPERTIES_MAX: usize = 2_000;
 
 /// An error in a configuration file. It displays as `file:line: problem. fix`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,9 +59,24 @@ impl<'a> Source<'a> {
             fix: "Write the character itself (the file is UTF-8), or \\\\ for a backslash"
                 .to_string(),
         })?;
+        if text.len() > FILE_BYTES_MAX || properties.len() > PROPERTIES_MAX {
+            return Err(ConfigError {
+                file: file.to_string(),
+                line: None,
+                problem: format!("the file has more than 1 MiB or {PROPERTIES_MAX} keys"),
+                fix: "Check that it is a configuration file".to_string(),
+            });
+        }
         let mut values: BTreeMap<String, Property> = BTreeMap::new();
         for property in properties {
             let (line, key) = (property.line, property.key.clone());
+            // A secret on a line of its own is parsed as a key, and base64 can end with `=`.
+            if property.value.trim_matches('=').is_empty() && keys::nearest(&key).is_none() {
+                warnings.push(format!(
+                    "{file}:{line}: the line has no known key and no effect"
+                ));
+                continue;
+            }
             if [&key, &property.value]
                 .iter()
                 .any(|text| text.contains(char::REPLACEMENT_CHARACTER))
@@ -305,8 +326,11 @@ impl<'a> Source<'a> {
 }
 
 pub(super) fn read_file(path: &Path) -> Result<String, ConfigError> {
+    // The parser refuses a longer text.
+    let (limit, mut bytes) = (FILE_BYTES_MAX as u64 + 1, Vec::new());
+    let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
     // Comments may be in any encoding.
-    let text = std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let text = read.map(|_| String::from_utf8_lossy(&bytes).into_owned());
     text.map_err(|error| ConfigError {
         file: path.display().to_string(),
         line: None,

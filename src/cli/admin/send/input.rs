@@ -5,6 +5,9 @@ use std::io::{BufRead, IsTerminal, stdin};
 use crate::CliError;
 use crate::admin::cluster::Common;
 
+/// Holds the largest message, also as JSON in which each byte is escaped.
+const LINE_BYTES_MAX: usize = 128 << 20;
+
 #[derive(clap::Args, Debug)]
 pub(crate) struct SendArgs {
     /// The topic to send to [default with --records: the topic of each record]
@@ -41,8 +44,34 @@ pub(super) fn lines() -> impl Iterator<Item = Result<Vec<u8>, CliError>> {
     if stdin().is_terminal() {
         eprintln!("enter one message per line; press Ctrl-D to finish");
     }
-    let unreadable = |error| CliError::new(format!("cannot read standard input: {error}"));
-    let lines = stdin().lock().split(b'\n');
-    let lines = lines.filter(|line| !line.as_ref().is_ok_and(Vec::is_empty));
-    lines.map(move |line| line.map_err(unreadable))
+    let lines = std::iter::from_fn(|| next_line(stdin().lock()).transpose());
+    lines.filter(|line| !line.as_ref().is_ok_and(Vec::is_empty))
+}
+
+fn next_line(input: impl BufRead) -> Result<Option<Vec<u8>>, CliError> {
+    let line = input.take(LINE_BYTES_MAX as u64 + 1).split(b'\n').next();
+    match line.transpose() {
+        Err(error) => Err(CliError::new(format!(
+            "cannot read standard input: {error}"
+        ))),
+        Ok(Some(line)) if line.len() > LINE_BYTES_MAX => Err(CliError::new(
+            "a line of standard input has more than 128 MiB. Write one message per line",
+        )),
+        Ok(line) => Ok(line),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::BufReader;
+
+    use super::*;
+
+    #[test]
+    fn an_endless_line_is_an_error() {
+        assert!(next_line(BufReader::new(std::io::repeat(b'a'))).is_err());
+        let mut input = &b"a\n\nb"[..];
+        let lines = std::iter::from_fn(|| next_line(&mut input).unwrap());
+        assert_eq!(Vec::from_iter(lines), [&b"a"[..], b"", b"b"]);
+    }
 }
