@@ -64,7 +64,7 @@ groups:
           description: "The group address cannot move to that machine, or away from it. Start keepalived there."
       # The range bridges a missed report, and the restart of a node.
       - alert: QuorumlogSettingsDiffer
-        expr: max by (cluster, node_id, key) (max_over_time(quorumlog_setting_differs[1m])) > 0
+        expr: max by (cluster, node_id, key) (max_over_time(quorumlog_setting_differs[75s])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -77,8 +77,9 @@ groups:
         annotations:
           summary: "{{ $labels.node_id }} changes its leader frequently"
           description: "A disk or the network is too slow for the election timeouts. Run `quorumlog doctor` on each node."
+      # Unlike a rate, this comparison holds for the same time at every scrape interval up to 60 s.
       - alert: QuorumlogWritesRefused
-        expr: sum by (cluster, node_id, reason) (rate(quorumlog_writes_refused_total{reason!="invalid"}[1m])) > 0
+        expr: sum by (cluster, node_id, reason) (quorumlog_writes_refused_total{reason!="invalid"} - quorumlog_writes_refused_total offset 75s > 0)
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -255,7 +256,7 @@ groups:
           summary: "Retention has deleted messages of {{ $labels.topic }} that {{ $labels.consumer_group }} had not read"
           description: "See `quorumlog group lag {{ $labels.consumer_group }}`. Start its consumers, or delete the group if it is abandoned."
       - alert: QuorumlogLogHeld
-        expr: max by (cluster, consumer_group) (max_over_time(quorumlog_log_held[1m])) == 1
+        expr: max by (cluster, consumer_group) (max_over_time(quorumlog_log_held[75s])) == 1
         # A new leader needs five minutes to pass the messages that a group's filter excludes.
         for: 10m
         labels: {severity: critical}
@@ -277,7 +278,7 @@ groups:
           summary: "Transactions at {{ $labels.node_id }} have no outcome after 15 checks"
           description: "See `quorumlog transaction list`. Repair the checker of that producer group, or end the transactions."
       - alert: QuorumlogGroupsNotProtected
-        expr: max by (cluster, node_id) (max_over_time(quorumlog_protection_incomplete[1m])) == 1
+        expr: max by (cluster, node_id) (max_over_time(quorumlog_protection_incomplete[75s])) == 1
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -23,6 +23,22 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="QuorumlogSendsFailing",alertstate="firing",node_id="a",severity="critical"}', value: 1}
 
+  - name: lasting refusals are reported at Prometheus's default interval, and a failover is not
+    # Real scrapes do not coincide with the evaluations.
+    interval: 61s
+    input_series:
+      - *up
+      - {series: 'quorumlog_writes_refused_total{node_id="a",reason="no_quorum"}', values: 0+10x5 50x5}
+      - {series: 'quorumlog_writes_refused_total{node_id="b",reason="no_quorum"}', values: 0 0 10x8}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="QuorumlogWritesRefused",alertstate="firing",node_id="a",reason="no_quorum",severity="critical"}', value: 1}
+      - expr: ALERTS
+        eval_time: 8m
+        exp_samples: []
+
   - name: the alerts for a master without its slave fire, and end when the slave is back
     interval: 1m
     input_series:
