@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     match Cli::of_process().run() {
         Ok(code) => code,
         Err(error) => {
-            logging::journal::print_error(&error.to_string());
+            logging::journal::print_error(&table::printable_lines(&error.to_string()));
             error.exit_code()
         }
     }

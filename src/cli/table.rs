@@ -3,6 +3,23 @@
 use indicatif::HumanCount;
 use unicode_width::UnicodeWidthStr;
 
+/// Escapes the control characters other than `kept`, so that a user's text cannot command a terminal.
+pub(super) fn printable(text: &str, kept: &[char]) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for char in text.chars() {
+        match char.is_control() && !kept.contains(&char) {
+            true => shown.extend(char.escape_default()),
+            false => shown.push(char),
+        }
+    }
+    shown
+}
+
+/// Returns a command's whole output for a terminal, without its last line break.
+pub(super) fn printable_lines(text: &str) -> String {
+    printable(text.trim_end_matches('\n'), &['\n', '\t'])
+}
+
 /// Renders a heading and rows as left-aligned columns, two spaces apart, without trailing spaces.
 pub(super) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = heading.iter().map(|h| h.width()).collect();

@@ -35,19 +35,11 @@ fn table_of_objects(columns: &[&str], rows: &[Value], empty: &str) -> String {
     )
 }
 
-/// Formats a table cell. Control characters are escaped, so that a message cannot inject terminal
-/// escape sequences.
+/// Formats a table cell, in one line and without control characters.
 pub(crate) fn cell(value: &Value) -> String {
-    let shown = |char: char| {
-        if char.is_control() {
-            char.escape_default().to_string()
-        } else {
-            char.to_string()
-        }
-    };
     match value {
         Value::Null => "-".to_string(),
-        Value::String(text) => text.chars().map(shown).collect(),
+        Value::String(text) => table::printable(text, &[]),
         Value::Array(list) => Vec::from_iter(list.iter().map(cell)).join(", "),
         other => other.to_string(),
     }

@@ -16,6 +16,7 @@ use super::output;
 use crate::args::Format;
 use crate::client::{self, BrokerGroup, RequestError, ServerArgs, concurrently};
 use crate::error::{CliResult, UNKNOWN};
+use crate::table::printable;
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -293,7 +294,7 @@ fn describe(message: &Record<'_>, abandoned: Option<&str>) -> String {
     let properties = message.properties();
     let time = Timestamp::from_millisecond(store_ms);
     let time = time.map_or_else(|_| format!("{store_ms} ms"), |time| format!("{time:.3}"));
-    let id = properties.value(property::UNIQ_KEY).unwrap_or("none");
+    let id = printable(properties.value(property::UNIQ_KEY).unwrap_or("none"), &[]);
     if is_pending_topic(topic) {
         return format!(
             "stored at {time}, then recalled, rolled back or discarded: position {position}, \

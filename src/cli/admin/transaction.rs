@@ -16,6 +16,7 @@ use super::cluster::{Cluster, Common};
 use super::output::{counted, time};
 use crate::CliError;
 use crate::args::Confirm;
+use crate::table::printable;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum TransactionCommand {
@@ -313,6 +314,9 @@ fn resume(cluster: &Cluster, key: &str) -> Result<(), CliError> {
     let id = offset_message_id(record.store_host(), record.physical_offset() as u64);
     broker.submit(&admin::resume_transaction(&id.to_string()))?;
     let unique_id = record.properties().hot().unique_key.unwrap_or(key);
-    let text = format!("resumed the transaction of message {unique_id}");
+    let text = format!(
+        "resumed the transaction of message {}",
+        printable(unique_id, &[])
+    );
     cluster.print(&cluster.row(broker, json!({"unique_id": unique_id})), &text)
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::CliError;
+use crate::table::printable_lines;
 
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub(crate) struct Format {
@@ -22,7 +23,7 @@ impl Format {
     /// Prints a step of a procedure: to standard error with `--json`, and otherwise to standard
     /// output. Ignores write errors, because a closed pipe must not interrupt the procedure.
     pub fn step(self, text: &str) {
-        let text = text.trim_end_matches('\n');
+        let text = printable_lines(text);
         let _ = if self.json {
             writeln!(std::io::stderr(), "{text}")
         } else {
@@ -45,7 +46,7 @@ pub(crate) fn print(as_json: bool, json: &impl Serialize, text: &str) -> Result<
     let written = if as_json {
         writeln!(std::io::stdout(), "{}", to_json(json))
     } else {
-        writeln!(std::io::stdout(), "{}", text.trim_end_matches('\n'))
+        writeln!(std::io::stdout(), "{}", printable_lines(text))
     };
     written.map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => std::process::exit(141),

@@ -293,3 +293,17 @@ async fn the_query_command_reports_stored_pending_absent_and_undecided_messages(
     cluster.kill(&[last]);
     expect("ID", 3, "unknown: ");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
+async fn a_query_prints_no_control_character_of_a_message() {
+    let cluster = Setup::of(1).start(TOPIC, 1).await;
+    let id = "a\u{1b}[2J\nnot stored";
+    let message = Message::new(TOPIC, 0, id, "body").with_property("KEYS", "key");
+    put(&cluster.connect(0).await, &message).await;
+    let found = cli(&format!("query key --broker {}", cluster.address(0))).finish();
+    assert!(
+        found.stdout.ends_with("a\\u{1b}[2J\\nnot stored\n"),
+        "{found:?}"
+    );
+}
