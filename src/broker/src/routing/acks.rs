@@ -224,8 +224,8 @@ impl Acks {
         self.policy.wait
     }
 
-    /// Waits until the required replicas have a committed entry, or until `deadline`. A slow replica
-    /// that the policy requires has that whole time too.
+    /// Waits until the required replicas have a committed entry, or until `deadline`. Does not wait
+    /// for a slow replica.
     pub async fn confirm(&self, entry: EntryId, deadline: Instant) -> AckStatus {
         assert!(self.policy.is_enabled, "only a policy delays {entry:?}");
         let mut copies = self.group.copies(entry);
@@ -240,8 +240,11 @@ impl Acks {
                 RequiredAcks::AllInSync if in_sync.is_subset(&have) && !in_sync.is_empty() => {
                     return AckStatus::Replicated;
                 }
-                RequiredAcks::Copies(copies) if in_sync.len() + self.slow().len() >= copies => {}
+                RequiredAcks::Copies(copies) if in_sync.len() >= copies => {}
                 RequiredAcks::AllInSync if !in_sync.is_empty() => {}
+                RequiredAcks::Copies(copies) if in_sync.len() + self.slow().len() >= copies => {
+                    return AckStatus::SlaveTimeout;
+                }
                 RequiredAcks::AllInSync | RequiredAcks::Copies(_) | RequiredAcks::Refuse => {
                     return AckStatus::NoSlave;
                 }
@@ -294,7 +297,7 @@ impl Acks {
                 "stored, with status SLAVE_NOT_AVAILABLE".to_string()
             }
             RequiredAcks::Copies(copies) if copies > now.len() => {
-                "acknowledged if a slow replica confirms them in time".to_string()
+                "stored, with status FLUSH_SLAVE_TIMEOUT".to_string()
             }
             RequiredAcks::Copies(copies) => {
                 format!("acknowledged by {} replica(s)", copies.max(majority))

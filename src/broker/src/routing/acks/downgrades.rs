@@ -61,7 +61,7 @@ impl Downgrades {
             Copies::AtMost(copies) => (copies, false),
             Copies::AllInSync => (usize::MAX, false),
         };
-        // With a fixed number, each send still waits for the replica, so it returns immediately.
+        // With a fixed number, each send without the replica fails, so it returns immediately.
         let is_slow = |node: &NodeId| {
             let speed = speeds.get(node);
             let stays_out = !is_fixed || speed.is_none_or(|speed| speed.is_late);
