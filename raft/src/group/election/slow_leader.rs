@@ -74,8 +74,9 @@ impl SlowLeader {
         let congested = followers(&view).filter(|voter| self.connectivity.is_congested(*voter));
         let congested = congested.count();
         let is_explained = match error {
-            // The failed transfer has already interrupted the writes.
-            NotElected => congested > 0,
+            // The failed transfer has already interrupted the writes. A bad link to another voter
+            // does not explain it.
+            NotElected => self.connectivity.is_congested(to),
             Behind(_) | Unavailable => view.voters.len() - congested <= view.voters.len() / 2,
             _ => false,
         };
