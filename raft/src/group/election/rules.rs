@@ -151,13 +151,16 @@ impl Facts {
             // Raft would reject this candidate too. Its timer would then wait for the longer log.
             return is_paused && candidate.last < self.last;
         }
-        let view = &self.view;
-        let is_rival = |voter: &NodeId| {
-            *voter != view.node && Some(*voter) != view.leader && !view.witnesses.contains(voter)
-        };
         // The timer of another voter expires within two leases.
         let is_early = self.since_contact < 2 * self.lease + CAMPAIGN_STEP;
-        is_paused || (is_early && view.voters.iter().any(is_rival))
+        is_paused || (is_early && self.successors().any(|voter| voter != self.view.node))
+    }
+
+    /// Returns the data voters other than the known leader.
+    fn successors(&self) -> impl Iterator<Item = NodeId> {
+        let view = &self.view;
+        let voters = view.voters.iter().copied();
+        voters.filter(|voter| Some(*voter) != view.leader && !view.witnesses.contains(voter))
     }
 
     /// Decides when this voter campaigns if no leader contacts it.
@@ -270,7 +273,7 @@ impl Facts {
     /// the order of their ids. openraft's timer would take another election timeout.
     fn delay_after_disconnect(&self) -> Option<Duration> {
         let view = &self.view;
-        let leader = view.leader.filter(|_| view.role == Role::Follower)?;
+        view.leader.filter(|_| view.role == Role::Follower)?;
         // Requests that were queued at the disconnect can be recorded shortly after it.
         let has_returned = self.since_contact + CAMPAIGN_STEP < self.since_disconnect;
         // The view shows a vote only after its fsync. A campaign would end that election's term.
@@ -279,9 +282,7 @@ impl Facts {
         if has_returned || has_begun || self.since_campaign <= self.since_disconnect {
             return None;
         }
-        let is_eligible = |voter: &&NodeId| **voter != leader && !view.witnesses.contains(voter);
-        let mut eligible = view.voters.iter().filter(is_eligible);
-        let place = eligible.position(|voter| *voter == view.node)?;
+        let place = self.successors().position(|voter| voter == view.node)?;
         let delay = self.lease + CAMPAIGN_STEP * (place as u32 + 1);
         Some(delay.saturating_sub(self.since_disconnect))
     }
