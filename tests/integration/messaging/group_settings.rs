@@ -96,6 +96,7 @@ async fn group_settings_are_validated_and_survive_a_failover() {
     let pulled = broker.request(Pull::new("g", "t", 0, 0).request()).await;
     assert_eq!(pulled.expect("a reply").code, 16);
 
+    assert_eq!(update(&broker, &json!({"groupName": "i"})).await.code, 0);
     let page = |at| {
         Frame::request(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
             .with("groupSeq", at)
@@ -104,9 +105,9 @@ async fn group_settings_are_validated_and_survive_a_failover() {
     let first = json_of(&broker, page(0)).await;
     cluster.create_topic("between", 1).await;
     let second = json_of(&broker, page(1)).await;
-    assert_eq!(first["subscriptionGroupTable"]["g"], settings);
+    assert_eq!(first["subscriptionGroupTable"], json!({"g": settings}));
     // Java's admin client would not ask for a last page with one row.
-    assert_eq!(first["subscriptionGroupTable"]["h"]["retryMaxTimes"], 16);
+    assert_eq!(second["subscriptionGroupTable"]["i"]["retryMaxTimes"], 16);
     assert_eq!(second["subscriptionGroupTable"]["h"]["retryMaxTimes"], 16);
     assert_eq!(first["dataVersion"], second["dataVersion"]);
     let topics = json_of(&broker, Frame::request(request::GET_ALL_TOPIC_CONFIG)).await;
