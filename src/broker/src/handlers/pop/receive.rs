@@ -44,7 +44,7 @@ use super::rules::{self, PoppedMessage};
 use crate::handlers::clients::subscription::{compile, expression_hash};
 use crate::handlers::context::errors::{no_room_for_offset, unreadable};
 use crate::handlers::context::long_poll::{ANY_QUEUE, LongPoll};
-use crate::handlers::context::memory::recent_bytes;
+use crate::handlers::context::memory::{is_young, recent_bytes};
 use crate::handlers::context::{Proposing, QueueRead, Unserved};
 use crate::handlers::pull::read::TIME_LIMIT;
 use crate::handlers::pull::rules::{check_access, check_queue};
@@ -551,11 +551,8 @@ impl<'a> Plan<'a> {
         });
         let first_offset = |queue| {
             let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
-            let behind = store.bytes_behind(topic, queue, min).unwrap_or(0);
-            let is_young =
-                store.is_untrimmed(topic, queue) && behind <= recent_bytes(&self.node.config);
             let takes_all = start_at_first
-                || is_young
+                || is_young(store, topic, queue, recent_bytes(&self.node.config))
                 || is_dlq_topic(topic)
                 || store.keeps_unread(group, topic);
             (queue, if takes_all { min } else { min.max(end - 1) })

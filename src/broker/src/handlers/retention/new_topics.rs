@@ -2,9 +2,9 @@
 //!
 //! `mqadmin updateTopic` adds a topic to another broker group, and producers then use its queues. A
 //! stopped consumer group has no offset there, so it would hold nothing, and could start at the end.
-//! The nodes therefore ask the other groups for their readers, and the leader stores
-//! offsets for them. A question stays open until every group has responded, and no reader lacks its
-//! offsets. Two events open it:
+//! The nodes therefore ask the other groups for their readers, and the leader stores offsets for
+//! them. A question stays open until every group has responded, and no reader lacks its offsets. Two
+//! events open it:
 //!
 //! 1. A new topic has a write queue. Every node asks, so that the next leader completes the work.
 //! 2. The topic's first message is due for deletion. That follows from the stored state alone, so it
@@ -17,7 +17,7 @@ use quorumlog_client::status::UNKNOWN_READERS;
 use quorumlog_protocol::names::{group_of, is_system_topic};
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
-use quorumlog_store::{Command, Store, StoreError};
+use quorumlog_store::{Command, Store, StoreError, SubscriptionGroupConfig};
 use tokio::time::{Instant, sleep};
 
 use super::Retention;
@@ -25,7 +25,7 @@ use super::hindrance::Hindrance;
 use super::questions::INTERVAL;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
-use crate::handlers::context::memory::recent_bytes;
+use crate::handlers::context::memory::{is_young, recent_bytes};
 use crate::handlers::naming::Inquiry;
 use crate::handlers::pending::delivery::{self, PIPELINE};
 use crate::routing::write::Write;
@@ -140,7 +140,7 @@ async fn missing_offsets(
     };
     let waits = !is_complete && holds(UNKNOWN_READERS);
     let mut hindrance = waits.then(|| Hindrance::UnknownReaders(topic.into()));
-    let mut writes = Vec::new();
+    let mut missing = Vec::new();
     for (name, passed_ms) in readers {
         let is_missing = |queue: &i32| node.store.consumer_offset(&name, topic, *queue).is_none();
         let queues = Vec::from_iter((0..count as i32).filter(is_missing));
@@ -148,59 +148,81 @@ async fn missing_offsets(
             continue;
         }
         match node.group_or_new(&name) {
-            Ok(group) => {
-                let (topic, recent) = (topic.to_string(), recent_bytes(&node.config));
-                let start = node.blocking(move |store| {
-                    start_command(store, name, topic, queues, passed_ms, recent)
-                });
-                writes.push(Write {
-                    first: vec![Command::EnsureGroup(group)],
-                    // A trim waits for these offsets, so a full disk accepts them.
-                    kind: WriteKind::Reclaim,
-                    ..start.await?.map_err(unreadable)?.into()
-                });
-            }
+            Ok(group) => missing.push(Missing {
+                group,
+                queues,
+                passed_ms,
+            }),
             Err(_) if !holds(&name) => {}
             Err(_) => hindrance = Some(Hindrance::MissingReader(name, topic.into())),
         }
     }
-    Ok((writes, hindrance))
+    if missing.is_empty() {
+        return Ok((Vec::new(), hindrance));
+    }
+    let (topic, recent) = (topic.to_string(), recent_bytes(&node.config));
+    let commands = node.blocking(move |store| start_commands(store, &topic, missing, recent));
+    let write = |(group, start): (Command, Command)| Write {
+        first: vec![group],
+        // A trim waits for these offsets, so a full disk accepts them.
+        kind: WriteKind::Reclaim,
+        ..start.into()
+    };
+    let commands = commands.await?.map_err(unreadable)?;
+    Ok((commands.into_iter().map(write).collect(), hindrance))
 }
 
-/// Returns the command that stores a reader's [`start_time`] in `queues`. May block.
-fn start_command(
-    store: &Store,
-    group: String,
-    topic: String,
+/// A reader, and the queues in which it has no offset.
+struct Missing {
+    group: SubscriptionGroupConfig,
     queues: Vec<i32>,
+    /// The store time of the latest message that it has passed in another broker group.
     passed_ms: Option<i64>,
+}
+
+/// Returns the commands that create each reader, and store its [`start_time`]. May block.
+fn start_commands(
+    store: &Store,
+    topic: &str,
+    missing: Vec<Missing>,
     recent: u64,
-) -> Result<Command, StoreError> {
-    let first_ms = store.first_store_time(&topic)?;
-    let mut offsets = Vec::new();
-    for queue in queues {
-        let (min, _) = store.queue_bounds(&topic, queue).unwrap_or((0, 0));
-        let behind = store.bytes_behind(&topic, queue, min);
-        let offset = match start_time(first_ms, passed_ms, behind <= Some(recent)) {
-            Some(ms) => store.offset_by_time(&topic, queue, ms, false)?,
-            None => min,
-        };
-        offsets.push((queue, offset));
-    }
-    Ok(Command::ResetOffsets {
+) -> Result<Vec<(Command, Command)>, StoreError> {
+    let first_ms = store.first_store_time(topic)?;
+    let mut commands = Vec::new();
+    for Missing {
         group,
-        topic,
-        offsets: offsets.into_iter().collect(),
-        by_pull: false,
-    })
+        queues,
+        passed_ms,
+    } in missing
+    {
+        let offset = |queue| {
+            let time = start_time(first_ms, passed_ms, is_young(store, topic, queue, recent));
+            let offset = match time {
+                Some(ms) => store.offset_by_time(topic, queue, ms, false)?,
+                None => store.queue_bounds(topic, queue).map_or(0, |(min, _)| min),
+            };
+            Ok((queue, offset))
+        };
+        let start = Command::ResetOffsets {
+            group: group.name.clone(),
+            topic: topic.into(),
+            offsets: queues
+                .into_iter()
+                .map(offset)
+                .collect::<Result<_, StoreError>>()?,
+            by_pull: false,
+        };
+        commands.push((Command::EnsureGroup(group), start));
+    }
+    Ok(commands)
 }
 
 /// Returns the store time at which a reader starts a queue, or `None` for its first message.
 ///
 /// A group that has passed a message elsewhere long after this topic's first one may have been
 /// created since, at the end of the queues. It must not replay the older messages, unless the queue
-/// `is_recent`: every new consumer starts such a queue at its first message.
-fn start_time(first_ms: Option<i64>, passed_ms: Option<i64>, is_recent: bool) -> Option<i64> {
+/// [`is_young`].
+fn start_time(first_ms: Option<i64>, passed_ms: Option<i64>, is_young: bool) -> Option<i64> {
     let found_ms = first_ms? + DISCOVERY.as_millis() as i64;
-    passed_ms.filter(|passed_ms| *passed_ms >= found_ms && !is_recent)
+    passed_ms.filter(|passed_ms| *passed_ms >= found_ms && !is_young)
 }
