@@ -441,8 +441,8 @@ impl Store {
         all
     }
 
-    /// Returns the readers of `topic`, each with the store time of the latest retained message that
-    /// it has passed. May block on disk I/O.
+    /// Returns the readers of `topic`, each with the store time of the latest message that it has
+    /// passed. That time is unknown for a deleted message other than a queue's last. May block on disk I/O.
     ///
     /// # Errors
     ///
@@ -461,6 +461,11 @@ impl Store {
                 };
                 let time = match times.get(&(queue.queue, offset)) {
                     Some(time) => *time,
+                    None if offset == queue.end => {
+                        let state = self.shared.read();
+                        let known = state.queue(topic, queue.queue);
+                        known.and_then(|known| known.last_store_time())
+                    }
                     None => self.store_time_before(topic, queue.queue, offset)?,
                 };
                 times.insert((queue.queue, offset), time);

@@ -106,7 +106,12 @@ fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     if ext.text(connections::READERS).is_some() {
         let disposable = &node.live().retention.disposable_groups;
         let readers = Pacer::unblocking(|| node.store.reader_times(topic, disposable));
-        body[connections::READERS] = json!(readers.map_err(unreadable)?);
+        let (mut readers, now_ms) = (readers.map_err(unreadable)?, node.wall_time_ms());
+        // The clock of the asking group can differ.
+        for time in readers.values_mut().flatten() {
+            *time = now_ms - *time;
+        }
+        body[connections::READERS] = json!(readers);
     }
     Ok(reply(body))
 }

@@ -1,6 +1,6 @@
 //! Asks the other broker groups which consumer groups read a topic there.
 //!
-//! Every name server that responds counts, because one that has restarted knows no lost group.
+//! Every name server that responds counts, because a restarted name server knows no lost group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,8 @@ use serde_json::Value;
 use super::Naming;
 use super::queues::{connector, is_other_group, route};
 
-/// The readers of a topic, each with the store time of the latest message that it has passed.
+/// The readers of a topic, each with the store time of the latest message that it has passed, by this
+/// group's clock.
 pub(crate) type Readers = BTreeMap<String, Option<i64>>;
 
 /// A series of questions, in which each silent server costs only one timeout.
@@ -108,9 +109,14 @@ async fn ask(node: &Naming, address: &str, topic: &str) -> Result<Readers, Clien
     let query = RawRequest::new(request::QUERY_TOPIC_CONSUME_BY_WHO)
         .with("topic", topic)
         .with(READERS, true);
+    let now_ms = node.wall_time_ms();
     let connection = connector(node).connect(address).await?;
     let mut body: Value = connection.call(&query).await?.json()?;
-    Ok(serde_json::from_value(body[READERS].take()).unwrap_or_default())
+    let mut readers: Readers = serde_json::from_value(body[READERS].take()).unwrap_or_default();
+    for age in readers.values_mut().flatten() {
+        *age = now_ms.saturating_sub(*age);
+    }
+    Ok(readers)
 }
 
 #[cfg(test)]

@@ -104,25 +104,30 @@ async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_
 #[apply(simulated)]
 #[ignore = "is a long simulation"]
 async fn a_group_that_has_consumed_long_after_the_first_message_replays_no_more_than_a_new_one() {
-    for (ratio, expected) in [("0", [0, 1]), ("40", [0, 0])] {
+    // Columns: the recent share of the memory, the group's offset in the old broker group, whether
+    // that group deletes the consumed messages, and the start in the new one.
+    for (ratio, offset, is_trimmed, expected) in [
+        ("0", 1, false, 0),
+        ("0", 2, false, 1),
+        ("0", 2, true, 1),
+        ("40", 2, false, 0),
+    ] {
         let site = start(1, &[("accessMessageInMemoryMaxRatio", ratio)]).await;
         call_ok(&site.new, put_topic(TOPIC)).await;
         site.send(NEW).await;
         site.send(OLD).await;
         wait_minutes(&site, 6).await;
         site.send(OLD).await;
-        for (group, offset) in [("earlier", 1), ("later", 2)] {
-            site.create_group(group, json!({})).await;
-            let committed = site.old.commit_offset(group, TOPIC, 0, offset);
-            committed.await.unwrap();
+        site.create_group("g", json!({})).await;
+        site.old.commit_offset("g", TOPIC, 0, offset).await.unwrap();
+        if is_trimmed {
+            turn_over(&site.old).await;
+            assert_eq!(min_offset(&site.old, TOPIC, 0).await, Ok(2));
         }
         site.send(NEW).await;
         turn_over(&site.new).await;
-        let starts = [
-            stored(&site.new, "earlier", 0).await,
-            stored(&site.new, "later", 0).await,
-        ];
-        assert_eq!(starts, expected.map(Some), "{ratio}");
+        let start = stored(&site.new, "g", 0).await;
+        assert_eq!(start, Some(expected), "{ratio} {offset} {is_trimmed}");
     }
 }
 
