@@ -110,6 +110,7 @@ async fn a_group_that_has_consumed_long_after_the_first_message_replays_no_more_
         ("0", 1, false, 0),
         ("0", 2, false, 1),
         ("0", 2, true, 1),
+        ("40", 1, false, 0),
         ("40", 2, false, 0),
     ] {
         let site = start(1, &[("accessMessageInMemoryMaxRatio", ratio)]).await;
