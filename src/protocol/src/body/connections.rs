@@ -18,8 +18,7 @@ pub const CONFLICTING_TOPICS: &str = "conflictingTopics";
 pub const IS_DISPUTED: &str = "filterDisputed";
 
 /// An addition to RocketMQ's `GroupList`, if the request has a field of this name: the groups that
-/// hold the unread messages of the topic, each with the age in ms of the latest message that it has
-/// passed, or null.
+/// hold the unread messages of the topic.
 pub const READERS: &str = "readers";
 
 /// One connected client.

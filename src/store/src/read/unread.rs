@@ -133,6 +133,10 @@ impl State {
     }
 }
 
+fn is_trimmed(topic: &Topic) -> bool {
+    topic.queues.values().any(|queue| queue.min != queue.begin)
+}
+
 /// Returns whether a trim to the sorted `ends` deletes the message at a floor.
 fn passes(ends: &[(QueueKey, i64)], (queue, floor): (QueueKey, i64)) -> bool {
     min_of(ends, queue).is_some_and(|end| end > floor)
@@ -219,13 +223,25 @@ impl Store {
                 let mut queues = topic.queues.iter();
                 queues.any(|(id, queue)| passes(ends, ((topic.incarnation, *id), queue.min)))
             };
-            let mut queues = topic.queues.values();
-            queues.all(|queue| queue.min == queue.begin) && reaches(&after) && !reaches(&before)
+            !is_trimmed(topic) && reaches(&after) && !reaches(&before)
         };
         // The state is locked for one topic at a time, so that apply continues.
         let mut names = self.topic_names();
         names.retain(|name| self.shared.read().topics.by_name(name).is_some_and(begins));
         Ok(names)
+    }
+
+    /// Returns the topics from which no trim has deleted a message.
+    pub fn untrimmed_topics(&self) -> BTreeSet<String> {
+        let is_untrimmed = |name: &String| {
+            let state = self.shared.read();
+            let topic = state.topics.by_name(name);
+            topic.is_some_and(|topic| !is_trimmed(topic))
+        };
+        self.topic_names()
+            .into_iter()
+            .filter(is_untrimmed)
+            .collect()
     }
 
     /// Returns whether a group has an offset in any queue of `topic`.
@@ -439,56 +455,6 @@ impl Store {
             }
         });
         all
-    }
-
-    /// Returns the readers of `topic`, each with the store time of the latest message that it has
-    /// passed. That time is unknown for a deleted message other than a queue's last. May block on disk I/O.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log or an index cannot be read.
-    pub fn reader_times(
-        &self,
-        topic: &str,
-        disposable: &GroupPatterns,
-    ) -> Result<BTreeMap<String, Option<i64>>, StoreError> {
-        let (mut readers, mut times) = (BTreeMap::new(), BTreeMap::new());
-        for (group, _) in self.readers_of(&[topic].into(), disposable) {
-            let mut latest = None;
-            for queue in self.lag(&group, topic) {
-                let Some(offset) = queue.offset.filter(|offset| *offset <= queue.end) else {
-                    continue;
-                };
-                let time = match times.get(&(queue.queue, offset)) {
-                    Some(time) => *time,
-                    None if offset == queue.end => {
-                        let state = self.shared.read();
-                        let known = state.queue(topic, queue.queue);
-                        known.and_then(|known| known.last_store_time())
-                    }
-                    None => self.store_time_before(topic, queue.queue, offset)?,
-                };
-                times.insert((queue.queue, offset), time);
-                latest = latest.max(time);
-            }
-            readers.insert(group, latest);
-        }
-        Ok(readers)
-    }
-
-    /// Returns the store time of the oldest retained message of `topic`. May block on disk I/O.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log or an index cannot be read.
-    pub fn first_store_time(&self, topic: &str) -> Result<Option<i64>, StoreError> {
-        let mut times = Vec::new();
-        for queue in 0..self.topic(topic).map_or(0, |it| it.read_queues as i32) {
-            if let Some((min, _)) = self.queue_bounds(topic, queue) {
-                times.extend(self.store_time_before(topic, queue, min + 1)?);
-            }
-        }
-        Ok(times.into_iter().min())
     }
 
     /// Returns whether a trim that waits for POP messages will delete messages that `group` keeps.

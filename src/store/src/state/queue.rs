@@ -129,11 +129,6 @@ impl Queue {
         (self.count_from(self.min) > 0).then_some(self.latest_ms)
     }
 
-    /// Like [`Queue::latest_store_time`], but also after a trim of all messages.
-    pub(crate) fn last_store_time(&self) -> Option<i64> {
-        (self.next > self.begin).then_some(self.latest_ms)
-    }
-
     /// Returns the offsets of the first run that reaches `time_ms`, or else of the current run. All
     /// messages before this range were stored before `time_ms`.
     pub(crate) fn search_range(&self, time_ms: i64) -> Range<i64> {

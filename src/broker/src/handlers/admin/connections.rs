@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::Admin;
 use crate::handlers::clients::registry::Connected;
-use crate::handlers::context::errors::{truncate_for_remark, unreadable};
+use crate::handlers::context::errors::truncate_for_remark;
 use crate::routing::endpoint::{Endpoint, admin};
 use crate::routing::request::Request;
 
@@ -105,13 +105,8 @@ fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
     let mut body = json!({"groupList": groups});
     if ext.text(connections::READERS).is_some() {
         let disposable = &node.live().retention.disposable_groups;
-        let readers = Pacer::unblocking(|| node.store.reader_times(topic, disposable));
-        let (mut readers, now_ms) = (readers.map_err(unreadable)?, node.wall_time_ms());
-        // The clock of the asking group can differ.
-        for time in readers.values_mut().flatten() {
-            *time = now_ms - *time;
-        }
-        body[connections::READERS] = json!(readers);
+        let readers = Pacer::unblocking(|| node.store.readers_of(&[topic].into(), disposable));
+        body[connections::READERS] = readers.into_iter().map(|(group, _)| group).collect();
     }
     Ok(reply(body))
 }

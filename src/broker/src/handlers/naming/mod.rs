@@ -44,7 +44,7 @@ pub(crate) use self::endpoints::{
 pub(crate) use self::layout::relay_recall;
 pub(crate) use self::local_group::relay_route;
 pub(crate) use self::queues::{has_other_groups, read_queues};
-pub(crate) use self::readers::Inquiry;
+pub(crate) use self::readers::{BrokerGroups, Inquiry};
 pub use self::registration::BrokerName;
 pub(crate) use self::registration::{Registration, ServerKind, registration};
 pub(crate) use self::server::{NameServer, Standalone, expire_brokers};

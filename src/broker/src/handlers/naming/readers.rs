@@ -3,6 +3,7 @@
 //! Every name server that responds counts, because a restarted name server knows no lost group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorumlog_client::{ClientError, ClusterInfo, RawRequest};
@@ -14,15 +15,19 @@ use serde_json::Value;
 use super::Naming;
 use super::queues::{connector, is_other_group, route};
 
-/// The readers of a topic, each with the store time of the latest message that it has passed, by this
-/// group's clock.
-pub(crate) type Readers = BTreeMap<String, Option<i64>>;
+/// The consumer groups that hold the unread messages of a topic.
+type Readers = BTreeSet<String>;
+
+/// The names of the other broker groups that have a master. Only a master registers its topics.
+pub(crate) type BrokerGroups = Arc<BTreeSet<String>>;
 
 /// A series of questions, in which each silent server costs only one timeout.
 #[derive(Default)]
 pub(crate) struct Inquiry {
-    /// The external name servers that respond, once they have been asked.
-    name_servers: Option<Vec<String>>,
+    /// The broker groups in the cluster tables, once those have been read.
+    groups: Option<BrokerGroups>,
+    /// The external name servers that respond.
+    name_servers: Vec<String>,
     /// Whether the routes may lack a broker group.
     is_partial: bool,
     silent_groups: BTreeSet<String>,
@@ -32,6 +37,7 @@ impl Inquiry {
     /// Returns the readers of a topic in the other broker groups, and whether there can be no
     /// further one. RocketMQ and 1.3.0 name no reader.
     pub(crate) async fn readers(&mut self, node: &Naming, topic: &str) -> (Readers, bool) {
+        self.groups(node).await;
         // A slave may lack the latest readers.
         let mut masters = BTreeMap::<String, Option<String>>::new();
         for mut group in self.routes(node, topic).await {
@@ -44,16 +50,29 @@ impl Inquiry {
             if let Some(master) = master.filter(|_| !self.silent_groups.contains(&name))
                 && let Ok(found) = ask(node, &master, topic).await
             {
-                for (group, passed_ms) in found {
-                    let latest = readers.entry(group).or_default();
-                    *latest = passed_ms.max(*latest);
-                }
+                readers.extend(found);
             } else {
                 self.silent_groups.insert(name);
                 is_complete = false;
             }
         }
         (readers, is_complete)
+    }
+
+    /// Returns the broker groups that were listed when this series began.
+    pub(crate) async fn groups(&mut self, node: &Naming) -> BrokerGroups {
+        if let Some(groups) = &self.groups {
+            return groups.clone();
+        }
+        let mut names = if node.config.name_servers.is_empty() {
+            let brokers = node.brokers.lock().brokers().into_iter();
+            let masters = brokers.filter(|broker| broker.addresses.contains_key(&0));
+            masters.map(|broker| broker.name).collect()
+        } else {
+            self.read_tables(node).await
+        };
+        names.retain(|name| is_other_group(node, name));
+        self.groups.insert(Arc::new(names)).clone()
     }
 
     /// Returns the brokers in the routes of all name servers.
@@ -65,20 +84,18 @@ impl Inquiry {
             self.is_partial = lost.any(|(cluster, name)| is_neighbour(node, cluster, name));
             return registry.route(topic);
         }
-        let servers = match self.name_servers.take() {
-            Some(servers) => servers,
-            None => self.find_name_servers(node).await,
-        };
+        let servers = std::mem::take(&mut self.name_servers);
         let routes = join_all(servers.iter().map(|server| route(node, server, topic))).await;
         let responses = servers.into_iter().zip(routes);
         let responses = responses.filter_map(|(server, route)| Some((server, route.ok()?)));
         let (servers, routes): (Vec<_>, Vec<_>) = responses.unzip();
         self.is_partial |= servers.is_empty();
-        self.name_servers = Some(servers);
+        self.name_servers = servers;
         routes.into_iter().flatten().collect()
     }
 
-    async fn find_name_servers(&mut self, node: &Naming) -> Vec<String> {
+    /// Returns the brokers that have a master at any external name server.
+    async fn read_tables(&mut self, node: &Naming) -> BTreeSet<String> {
         let ask = async |server: String| {
             let connection = connector(node).connect(&server).await.ok()?;
             Some((server, connection.cluster_info().await.ok()?))
@@ -86,7 +103,10 @@ impl Inquiry {
         let tables = join_all(node.live().name_servers.clone().into_iter().map(ask)).await;
         let (servers, tables): (Vec<_>, Vec<_>) = tables.into_iter().flatten().unzip();
         self.is_partial = lost(&tables).any(|(cluster, name)| is_neighbour(node, cluster, name));
-        servers
+        self.name_servers = servers;
+        let brokers = tables.into_iter().flat_map(|table| table.broker_addr_table);
+        let masters = brokers.filter(|(_, broker)| broker.broker_addrs.contains_key(&0));
+        masters.map(|(name, _)| name).collect()
     }
 }
 
@@ -109,14 +129,9 @@ async fn ask(node: &Naming, address: &str, topic: &str) -> Result<Readers, Clien
     let query = RawRequest::new(request::QUERY_TOPIC_CONSUME_BY_WHO)
         .with("topic", topic)
         .with(READERS, true);
-    let now_ms = node.wall_time_ms();
     let connection = connector(node).connect(address).await?;
     let mut body: Value = connection.call(&query).await?.json()?;
-    let mut readers: Readers = serde_json::from_value(body[READERS].take()).unwrap_or_default();
-    for age in readers.values_mut().flatten() {
-        *age = now_ms.saturating_sub(*age);
-    }
-    Ok(readers)
+    Ok(serde_json::from_value(body[READERS].take()).unwrap_or_default())
 }
 
 #[cfg(test)]

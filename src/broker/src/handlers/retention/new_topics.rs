@@ -9,32 +9,45 @@
 //! 1. A new topic has a write queue. Every node asks, so that the next leader completes the work.
 //! 2. The topic's first message is due for deletion. That follows from the stored state alone, so it
 //!    covers a restart. No message expires until that question is closed.
+//!
+//! A name server may not remember a stopped broker group, so both questions can miss it. Until the
+//! topic's first trim, the leader therefore asks again when the listed broker groups change. A later
+//! question would give the readers of a newly added broker group the history of every old topic.
+//!
+//! A reader starts at the first message. Its position elsewhere does not show where it would start
+//! here, and a later start could skip messages.
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use quorumlog_api::Failure;
 use quorumlog_client::status::UNKNOWN_READERS;
 use quorumlog_protocol::names::{group_of, is_system_topic};
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
-use quorumlog_store::{Command, Store, StoreError, SubscriptionGroupConfig};
+use quorumlog_store::{Command, Store, TopicConfig};
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
 use super::Retention;
 use super::hindrance::Hindrance;
+use super::offsets::start_at_first;
 use super::questions::INTERVAL;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
-use crate::handlers::context::memory::{is_young, recent_bytes};
 use crate::handlers::naming::Inquiry;
 use crate::handlers::pending::delivery::{self, PIPELINE};
 use crate::routing::write::Write;
 
-/// The time after a topic's first message in which a running consumer may not have found the new
-/// queues yet. Clients need up to 50 s, and the rest covers different clocks.
-const DISCOVERY: Duration = Duration::from_secs(300);
+/// The pause between two searches for broker groups that have returned.
+const GROUPS_INTERVAL: Duration = Duration::from_secs(60);
+/// Each question that has stayed open prolongs that pause by this time. It bounds the requests while
+/// a broker group is lost.
+const PAUSE_PER_OPEN_QUESTION: Duration = Duration::from_millis(100);
+/// A consumer group that was deleted here within this time may still await its deletion elsewhere.
+const DELETION_TIME: Duration = Duration::from_secs(60);
 
-/// Asks for the readers of each topic that is created. Never returns.
+/// Asks for the readers of new topics, and asks the broker groups that return. Never returns.
 pub(super) async fn watch(node: Proposing<Retention>) {
     // The replay after a start creates the old topics again.
     _ = node
@@ -43,6 +56,10 @@ pub(super) async fn watch(node: Proposing<Retention>) {
         .view()
         .wait_for(|view| view.replayed)
         .await;
+    join(watch_topics(&node), watch_groups(&node)).await;
+}
+
+async fn watch_topics(node: &Proposing<Retention>) {
     let mut created = node.store.topics_created();
     let mut closed = Vec::<String>::new();
     loop {
@@ -64,8 +81,33 @@ pub(super) async fn watch(node: Proposing<Retention>) {
         let ready = node.questions.lock().take_turns(Instant::now());
         let mut inquiry = Inquiry::default();
         for topic in ready {
-            let leader = node.routing.accepts(WriteKind::Reclaim).then_some(&node);
-            _ = ask(&node, leader, &topic, &mut inquiry).await;
+            let leader = node.routing.accepts(WriteKind::Reclaim).then_some(node);
+            _ = ask(node, leader, &topic, &mut inquiry).await;
+        }
+    }
+}
+
+async fn watch_groups(node: &Proposing<Retention>) {
+    let mut open = 0;
+    loop {
+        sleep(GROUPS_INTERVAL + PAUSE_PER_OPEN_QUESTION * std::mem::take(&mut open)).await;
+        let Ok(topics) = node.blocking(Store::untrimmed_topics).await else {
+            continue;
+        };
+        node.questions.lock().retain_answers(&topics);
+        let mut inquiry = Inquiry::default();
+        for topic in topics {
+            consume_budget().await;
+            if !is_shared(&topic) || !node.routing.accepts(WriteKind::Reclaim) {
+                continue;
+            }
+            let groups = inquiry.groups(&node.naming).await;
+            let is_outdated = node.questions.lock().is_outdated(&topic, &groups);
+            let is_writable = |topic: TopicConfig| topic.write_queues > 0;
+            if is_outdated && node.store.topic(&topic).is_some_and(is_writable) {
+                let asked = ask(node, Some(node), &topic, &mut inquiry).await;
+                open += u32::from(!matches!(asked, Ok(None)));
+            }
         }
     }
 }
@@ -107,7 +149,7 @@ async fn ask(
     topic: &str,
     inquiry: &mut Inquiry,
 ) -> Result<Option<Hindrance>, Failure> {
-    let (mut writes, mut hindrance) = missing_offsets(node, topic, inquiry).await?;
+    let (mut writes, mut hindrance) = missing_offsets(node, topic, inquiry).await;
     while !writes.is_empty() {
         let Some(leader) = leader else {
             hindrance = Some(Hindrance::UnknownReaders(topic.into()));
@@ -117,7 +159,8 @@ async fn ask(
         delivery::deliver(leader, some).await?;
     }
     if hindrance.is_none() {
-        node.questions.lock().close(topic);
+        let groups = inquiry.groups(&node.naming).await;
+        node.questions.lock().close(topic, groups);
     }
     Ok(hindrance)
 }
@@ -128,10 +171,10 @@ async fn missing_offsets(
     node: &Retention,
     topic: &str,
     inquiry: &mut Inquiry,
-) -> Result<(Vec<Write>, Option<Hindrance>), Failure> {
+) -> (Vec<Write>, Option<Hindrance>) {
     let count = node.store.topic(topic).map_or(0, |it| it.read_queues);
     if count == 0 {
-        return Ok((Vec::new(), None));
+        return (Vec::new(), None);
     }
     let (readers, is_complete) = inquiry.readers(&node.naming, topic).await;
     let holds = |group: &str| {
@@ -140,89 +183,24 @@ async fn missing_offsets(
     };
     let waits = !is_complete && holds(UNKNOWN_READERS);
     let mut hindrance = waits.then(|| Hindrance::UnknownReaders(topic.into()));
-    let mut missing = Vec::new();
-    for (name, passed_ms) in readers {
+    let mut writes = Vec::new();
+    for name in readers {
+        consume_budget().await;
         let is_missing = |queue: &i32| node.store.consumer_offset(&name, topic, *queue).is_none();
-        let queues = Vec::from_iter((0..count as i32).filter(is_missing));
-        if queues.is_empty() {
+        let queues: Vec<_> = (0..count as i32).filter(is_missing).collect();
+        if queues.is_empty() || node.is_group_deleted_within(&name, DELETION_TIME) {
             continue;
         }
         match node.group_or_new(&name) {
-            Ok(group) => missing.push(Missing {
-                group,
-                queues,
-                passed_ms,
+            Ok(group) => writes.push(Write {
+                first: vec![Command::EnsureGroup(group)],
+                // A trim waits for these offsets, so a full disk accepts them.
+                kind: WriteKind::Reclaim,
+                ..start_at_first(&node.store, &name, topic, queues).into()
             }),
             Err(_) if !holds(&name) => {}
             Err(_) => hindrance = Some(Hindrance::MissingReader(name, topic.into())),
         }
     }
-    if missing.is_empty() {
-        return Ok((Vec::new(), hindrance));
-    }
-    let (topic, recent) = (topic.to_string(), recent_bytes(&node.config));
-    let commands = node.blocking(move |store| start_commands(store, &topic, missing, recent));
-    let write = |(group, start): (Command, Command)| Write {
-        first: vec![group],
-        // A trim waits for these offsets, so a full disk accepts them.
-        kind: WriteKind::Reclaim,
-        ..start.into()
-    };
-    let commands = commands.await?.map_err(unreadable)?;
-    Ok((commands.into_iter().map(write).collect(), hindrance))
-}
-
-/// A reader, and the queues in which it has no offset.
-struct Missing {
-    group: SubscriptionGroupConfig,
-    queues: Vec<i32>,
-    /// The store time of the latest message that it has passed in another broker group.
-    passed_ms: Option<i64>,
-}
-
-/// Returns the commands that create each reader, and store its [`start_time`]. May block.
-fn start_commands(
-    store: &Store,
-    topic: &str,
-    missing: Vec<Missing>,
-    recent: u64,
-) -> Result<Vec<(Command, Command)>, StoreError> {
-    let first_ms = store.first_store_time(topic)?;
-    let mut commands = Vec::new();
-    for Missing {
-        group,
-        queues,
-        passed_ms,
-    } in missing
-    {
-        let offset = |queue| {
-            let time = start_time(first_ms, passed_ms, is_young(store, topic, queue, recent));
-            let offset = match time {
-                Some(ms) => store.offset_by_time(topic, queue, ms, false)?,
-                None => store.queue_bounds(topic, queue).map_or(0, |(min, _)| min),
-            };
-            Ok((queue, offset))
-        };
-        let start = Command::ResetOffsets {
-            group: group.name.clone(),
-            topic: topic.into(),
-            offsets: queues
-                .into_iter()
-                .map(offset)
-                .collect::<Result<_, StoreError>>()?,
-            by_pull: false,
-        };
-        commands.push((Command::EnsureGroup(group), start));
-    }
-    Ok(commands)
-}
-
-/// Returns the store time at which a reader starts a queue, or `None` for its first message.
-///
-/// A group that has passed a message elsewhere long after this topic's first one may have been
-/// created since, at the end of the queues. It must not replay the older messages, unless the queue
-/// [`is_young`].
-fn start_time(first_ms: Option<i64>, passed_ms: Option<i64>, is_young: bool) -> Option<i64> {
-    let found_ms = first_ms? + DISCOVERY.as_millis() as i64;
-    passed_ms.filter(|passed_ms| *passed_ms >= found_ms && !is_young)
+    (writes, hindrance)
 }

@@ -134,7 +134,7 @@ pub(crate) fn start_new_queues(
 }
 
 /// Returns the command that sets a group's offsets in `queues` to their first messages.
-fn start_at_first(
+pub(super) fn start_at_first(
     store: &Store,
     group: &str,
     topic: &str,

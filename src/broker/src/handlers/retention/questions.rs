@@ -6,6 +6,8 @@ use std::time::Duration;
 use quorumlog_raft::Position;
 use tokio::time::Instant;
 
+use crate::handlers::naming::BrokerGroups;
+
 /// The shortest time between two questions about a new topic.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -18,6 +20,8 @@ pub(super) struct Questions {
     due: BTreeSet<String>,
     /// The term in which the segments up to the position were searched for such topics.
     listed: (u64, Position),
+    /// The topics with a closed question, each with the broker groups that were listed then.
+    answered: BTreeMap<String, BrokerGroups>,
 }
 
 impl Questions {
@@ -51,8 +55,22 @@ impl Questions {
         self.due.clone()
     }
 
-    pub(super) fn close(&mut self, topic: &str) {
+    pub(super) fn close(&mut self, topic: &str, groups: BrokerGroups) {
         self.new.remove(topic);
         self.due.remove(topic);
+        self.answered.insert(topic.into(), groups);
+    }
+
+    /// Returns whether the last question about `topic` has reached other broker groups than `groups`.
+    ///
+    /// A group that has left counts too. It may have stopped before the question about this topic.
+    pub(super) fn is_outdated(&self, topic: &str, groups: &BrokerGroups) -> bool {
+        let asked = self.answered.get(topic);
+        asked.map_or(!groups.is_empty(), |asked| asked != groups)
+    }
+
+    /// Drops the answers about all topics but the given ones.
+    pub(super) fn retain_answers(&mut self, topics: &BTreeSet<String>) {
+        self.answered.retain(|topic, _| topics.contains(topic));
     }
 }

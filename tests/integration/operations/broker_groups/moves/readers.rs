@@ -38,6 +38,17 @@ async fn assert_waits(site: &Site, advice: &str) {
     assert!(warnings.contains(advice), "{warnings}");
 }
 
+/// Stops the old broker group, and removes the name server's record of it.
+async fn stop_without_trace(site: &mut Site) {
+    done(site.groups.get_mut()[0].stop(0).await);
+    sleep(Duration::from_secs(1)).await;
+    let forget = Frame::request(request::UNREGISTER_BROKER)
+        .with("clusterName", "")
+        .with("brokerName", OLD)
+        .with("brokerAddr", "");
+    call_ok(&site.naming, forget).await;
+}
+
 async fn set(site: &Site, change: &str) {
     let update = Frame::request(request::UPDATE_BROKER_CONFIG).with_body(change.to_string());
     call_ok(&site.new, update).await;
@@ -103,33 +114,46 @@ async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_
 
 #[apply(simulated)]
 #[ignore = "is a long simulation"]
-async fn a_group_that_has_consumed_long_after_the_first_message_replays_no_more_than_a_new_one() {
-    // Columns: the recent share of the memory, the group's offset in the old broker group, whether
-    // that group deletes the consumed messages, and the start in the new one.
-    for (ratio, offset, is_trimmed, expected) in [
-        ("0", 1, false, 0),
-        ("0", 2, false, 1),
-        ("0", 2, true, 1),
-        ("40", 1, false, 0),
-        ("40", 2, false, 0),
-    ] {
-        let site = start(1, &[("accessMessageInMemoryMaxRatio", ratio)]).await;
+async fn a_broker_group_that_no_name_server_remembers_names_its_readers_when_it_returns() {
+    for meanwhile in ["nothing", "a restart"] {
+        let mut site = start(1, &[]).await;
+        site.create_group("stopped", json!({})).await;
+        stop_without_trace(&mut site).await;
         call_ok(&site.new, put_topic(TOPIC)).await;
-        site.send(NEW).await;
-        site.send(OLD).await;
-        wait_minutes(&site, 6).await;
-        site.send(OLD).await;
-        site.create_group("g", json!({})).await;
-        site.old.commit_offset("g", TOPIC, 0, offset).await.unwrap();
-        if is_trimmed {
-            turn_over(&site.old).await;
-            assert_eq!(min_offset(&site.old, TOPIC, 0).await, Ok(2));
+        sleep(Duration::from_secs(3)).await;
+        if meanwhile == "a restart" {
+            let new = &mut site.groups.get_mut()[1];
+            new.kill(0);
+            done(new.start(0));
+            done(new.wait_in_sync(TIMEOUT).await);
+            site.new = Connection::open(new[0].address, TIMEOUT).await.unwrap();
         }
-        site.send(NEW).await;
+        done(site.groups.get_mut()[0].start(0));
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(groups_in_new(&site).await, json!([]), "after {meanwhile}");
+        wait_minutes(&site, 2).await;
+        stop_without_trace(&mut site).await;
+        put(&site.new, &Message::new(TOPIC, 0, "key", "body")).await;
         turn_over(&site.new).await;
-        let start = stored(&site.new, "g", 0).await;
-        assert_eq!(start, Some(expected), "{ratio} {offset} {is_trimmed}");
+        let retained = min_offset(&site.new, TOPIC, 0).await;
+        assert_eq!(retained, Ok(0), "after {meanwhile}");
+        assert_eq!(stored(&site.new, "stopped", 0).await, Some(0));
     }
+}
+
+#[apply(simulated)]
+#[ignore = "is a long simulation"]
+async fn a_group_that_has_read_only_another_broker_group_skips_nothing_here() {
+    let site = start(1, &[("accessMessageInMemoryMaxRatio", "0")]).await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    site.send(NEW).await;
+    wait_minutes(&site, 6).await;
+    site.send(OLD).await;
+    site.create_group("g", json!({})).await;
+    site.old.commit_offset("g", TOPIC, 0, 1).await.unwrap();
+    turn_over(&site.new).await;
+    assert_eq!(stored(&site.new, "g", 0).await, Some(0));
+    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(0));
 }
 
 #[apply(simulated)]
