@@ -15,6 +15,7 @@
 //! log        segments, log writer, vote file, recovery, positioned reads
 //! history    detection of logs with different histories
 //! types      ids, positions, entries, the state machine trait
+//! thresholds the limits by which a node judges its peers
 //! timeline   recent times of entries and of background work
 //! checksum   byte buffers with a cached CRC32C
 //! ```
@@ -36,6 +37,7 @@ pub mod log;
 pub mod offline;
 mod peer;
 mod storage;
+pub mod thresholds;
 pub mod timeline;
 pub mod types;
 

@@ -21,8 +21,9 @@ use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::{Budget, ProposeError};
 use super::gate::quorum::Quorum;
 use super::gate::storing::{self, OwnDisk, Voter};
+use super::health::monitor::Monitor;
+use super::health::peer::PeerHealth;
 use super::leadership::connectivity::Connectivity;
-use super::leadership::monitor::Monitor;
 use super::leadership::transfer::Transfers;
 use super::maintenance::install::Install;
 use super::membership::fencing::Fencing;
@@ -148,7 +149,7 @@ impl Inner {
         self.disk_space.check(&view.voters, write_kind)?;
         let links = self.links.all();
         storing::check(view.voters.iter().map(|voter| match links.get(voter) {
-            Some(link) => Voter::of(link, &self.log, view.term, input.lease),
+            Some(link) => PeerHealth::of(link, &self.log, view.term, input.lease).into(),
             None if *voter == self.config.node => self.own_disk.voter(&self.log),
             None => Voter::Unresponsive,
         }))

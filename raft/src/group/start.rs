@@ -23,11 +23,11 @@ use super::gate::admission::LastOpen;
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
 use super::gate::storing::OwnDisk;
+use super::health::monitor::Monitor;
 use super::inbound::RaftInbound;
 use super::inner::Inner;
 use super::leadership::connectivity::Connectivity;
 use super::leadership::contact::LeaderContact;
-use super::leadership::monitor::Monitor;
 use super::leadership::transfer::Transfers;
 use super::maintenance::install::{self, Install};
 use super::maintenance::remedy::with_remedy;
@@ -444,6 +444,11 @@ fn spawn_monitors(node: &Inner, fatal: Fatal) {
     let Inner { tasks, env, .. } = node;
     tasks.spawn("disk space", node.disk_space.clone().watch(env.clone()));
     tasks.spawn("speed of the replicas", node.monitor.clone().run());
+    let pauses = node.monitor.pauses.clone();
+    tasks.spawn(
+        "pause detection",
+        async move { match pauses.watch().await {} },
+    );
     let connectivity = node.connectivity.clone();
     let election = node.election.clone();
     tasks.spawn("statuses of the peers", async move {

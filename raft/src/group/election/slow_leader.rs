@@ -2,7 +2,7 @@
 //!
 //! # Steps
 //!
-//! 1. The leader finds that each majority needs a slow link (`leadership::slowness`). It cannot
+//! 1. The leader finds that each majority needs a slow link (`health::slowness`). It cannot
 //!    distinguish its own bad cable from bad links everywhere, so it *gives way* once. It
 //!    first waits as long as an election can take, so that a brief fault causes no longer outage.
 //! 2. It checks that a data voter which has not given way reaches a majority without it.
@@ -26,11 +26,12 @@ use tokio::time::timeout;
 
 use super::observer::Observer;
 use super::rules::GIVING_WAY_LEASES;
+use crate::group::health::monitor::Monitor;
+use crate::group::health::slowness::{count_slow_second, needs_slow_link};
 use crate::group::leadership::connectivity::Connectivity;
-use crate::group::leadership::monitor::Monitor;
-use crate::group::leadership::slowness::{SUPPORTED_RATE, count_slow_second, needs_slow_link};
 use crate::group::leadership::transfer::{TransferError, Transfers};
 use crate::storage::forced_vote::resign;
+use crate::thresholds::SUPPORTED_RATE;
 use crate::types::{NodeId, View};
 
 /// Ends the terms in which this data voter leads through slow links.

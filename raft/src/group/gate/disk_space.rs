@@ -30,12 +30,11 @@ use crate::group::config::RaftConfig;
 use crate::log::Log;
 use crate::peer::{InboundError, Links, PeerStatus};
 use crate::storage::entry::{AppendEntriesRequest, LogEntry, entry_id};
+use crate::thresholds::STATUS_AGE_MAX;
 use crate::types::{EntryId, NodeId, NodeName, Refusal, WriteKind};
 
 /// Interval between checks of the local disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum age at which a peer's disk status is still used.
-const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 /// Upper bound on the bytes that a leader may have in flight before it learns that this node's disk
 /// is full.
 const MAX_IN_FLIGHT_BYTES: u64 = 32 << 20;

@@ -4,24 +4,14 @@
 //! responds to every heartbeat. A write that needs such a voter would time out with an unknown
 //! result, so the leader refuses it instead. Replication continues, and the leader keeps its role.
 
-use std::time::Duration;
-
 use parking_lot::Mutex;
 use quorumlog_runtime::env::DEAD_AFTER;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
+use crate::group::health::peer::{Contact, PeerHealth, Replication};
 use crate::log::Log;
-use crate::peer::Link;
 use crate::types::{Position, Refusal};
-
-/// A voter that lacks committed entries counts if it can reach the end of the log in this time.
-const REACHES_WITHIN: Duration = Duration::from_secs(1);
-/// A connected voter counts until it has not responded for this time, or for a longer lease. On a
-/// full link, a voter that stores every entry can miss a short lease.
-const RESPONDS_WITHIN: Duration = Duration::from_secs(1);
-/// A voter that lags by at most this many bytes counts at any rate.
-const NEAR_BYTES: u64 = 1 << 20;
 
 /// The ability of one voter to store a new entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,35 +25,15 @@ pub(crate) enum Voter {
     Behind,
 }
 
-impl Voter {
-    /// Evaluates the peer of `link`, for this node as the leader of `term`.
-    pub fn of(link: &Link, log: &Log, term: u64, lease: Duration) -> Voter {
-        let now = Instant::now();
-        let grant = link.lease_grant(term);
-        let is_recent = grant.is_some_and(|grant| responds(now - grant.sent, lease));
-        if !is_recent || link.connected_at().is_none() {
-            return Voter::Unresponsive;
-        }
-        if link.is_stalled(term) && !sabotage::on(Sabotage::StalledVoterCounts) {
-            return Voter::Stalled;
-        }
-        let matched = link.matched(term).unwrap_or_default();
-        let lag = log.end_position().saturating_sub(matched.end);
-        // Uncommitted entries make every voter lag. That is load, and no shortage of replicas.
-        let is_behind = lag > NEAR_BYTES
-            && log.committed().is_some_and(|id| matched.index < id.index)
-            && lag as f64 > link.activity.lock().rate.unwrap_or(0.0) * REACHES_WITHIN.as_secs_f64();
-        if is_behind && !sabotage::on(Sabotage::RefillingVoterCounts) {
-            Voter::Behind
-        } else {
-            Voter::Stores
+impl From<PeerHealth> for Voter {
+    fn from(peer: PeerHealth) -> Voter {
+        match (peer.contact, peer.replication) {
+            (Contact::Silent | Contact::Down, _) => Voter::Unresponsive,
+            (Contact::Responds, Replication::Stalled) => Voter::Stalled,
+            (Contact::Responds, Replication::Behind) => Voter::Behind,
+            (Contact::Responds, Replication::KeepsUp) => Voter::Stores,
         }
     }
-}
-
-/// Returns whether a connected voter counts, if its last response is to a request of this `age`.
-fn responds(age: Duration, lease: Duration) -> bool {
-    age < lease || (age < RESPONDS_WITHIN && !sabotage::on(Sabotage::LateVoterMissing))
 }
 
 /// The leader's own disk: the end of its stored entries, and the time since which later entries
@@ -110,20 +80,6 @@ pub(crate) fn check(voters: impl ExactSizeIterator<Item = Voter>) -> Result<(), 
 mod tests {
     use super::Voter::*;
     use super::*;
-
-    #[test]
-    fn a_connected_voter_counts_for_a_second_or_a_longer_lease() {
-        for (age_ms, lease_ms, expected) in [
-            (299, 300, true),
-            (999, 300, true),
-            (1000, 300, false),
-            (2999, 3000, true),
-            (3000, 3000, false),
-        ] {
-            let [age, lease] = [age_ms, lease_ms].map(Duration::from_millis);
-            assert_eq!(responds(age, lease), expected, "a response after {age:?}");
-        }
-    }
 
     #[test]
     fn a_write_is_refused_if_its_majority_needs_a_voter_that_cannot_store_it() {

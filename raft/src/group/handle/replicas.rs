@@ -9,8 +9,9 @@ use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use quorumlog_runtime::env::DEAD_AFTER;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
+use crate::group::health::peer::{Contact, PeerHealth};
 use crate::group::membership::roles;
-use crate::group::{Group, ServedBytes, Speeds};
+use crate::group::{Group, Pauses, ServedBytes, Speeds};
 use crate::peer::Link;
 use crate::types::{EntryId, InSync, NodeId, Role};
 
@@ -31,10 +32,11 @@ impl Group {
             let Some(link) = links.get(node) else {
                 return *node == inner.config.node;
             };
-            link.down_for().is_zero()
-                && (!link.is_rejecting(term) || sabotage::on(Sabotage::RejectingInSync))
-                && link.has_granted_within(term, unreachable_after)
-                && self.behind(link, term) < rule.behind_max
+            let peer = self.health_in(term, link);
+            peer.contact != Contact::Down
+                && peer.silence < unreachable_after
+                && (!peer.rejects || sabotage::on(Sabotage::RejectingInSync))
+                && peer.lag < rule.behind_max
         };
         let members = view.members.iter().copied();
         let members = members.filter(|node| roles::counts(*node));
@@ -66,25 +68,20 @@ impl Group {
         let _ = self.inner.monitor.served_bytes.set(counter);
     }
 
-    /// Returns whether this process has resumed from a pause within the last second. Its knowledge
-    /// of the other nodes may then be outdated.
-    pub fn has_just_resumed(&self) -> bool {
-        self.inner.monitor.has_just_resumed()
+    /// Returns the record of the pauses of this process.
+    pub fn pauses(&self) -> &Arc<Pauses> {
+        &self.inner.monitor.pauses
     }
 
     /// Returns whether `node` has rejected an entry from this leader, for example because its disk
     /// is full, and has not stored that entry since.
     pub fn is_rejecting(&self, node: NodeId) -> bool {
-        let term = self.inner.view.borrow().term;
-        let link = self.inner.links.get(node);
-        link.is_some_and(|link| link.is_rejecting(term))
+        self.health(node).is_some_and(|peer| peer.rejects)
     }
 
     /// Returns the number of bytes of this leader's log that `node` has not acknowledged.
     pub fn lag(&self, node: NodeId) -> u64 {
-        let term = self.inner.view.borrow().term;
-        let link = self.inner.links.get(node);
-        link.map_or(0, |link| self.behind(&link, term))
+        self.health(node).map_or(0, |peer| peer.lag)
     }
 
     /// Returns the estimated time until `node` has caught up with this leader. Returns `None`
@@ -93,15 +90,15 @@ impl Group {
         self.inner.catch_up.time_left(node)
     }
 
-    fn behind(&self, link: &Link, term: u64) -> u64 {
-        let log = &self.inner.log;
-        let matched = link.matched(term).unwrap_or_default();
-        let appended = log.appended().map_or(0, |id| id.index);
-        if matched.index >= appended {
-            0
-        } else {
-            log.end_position().saturating_sub(matched.end)
-        }
+    fn health(&self, node: NodeId) -> Option<PeerHealth> {
+        let term = self.inner.view.borrow().term;
+        let link = self.inner.links.get(node)?;
+        Some(self.health_in(term, &link))
+    }
+
+    fn health_in(&self, term: u64, link: &Link) -> PeerHealth {
+        let lease = self.inner.config.timers.election_max;
+        PeerHealth::of(link, &self.inner.log, term, lease)
     }
 
     /// Yields the id of each node as soon as it has stored `entry`, which this node must have

@@ -17,6 +17,7 @@ use crate::group::config::RaftConfig;
 use crate::group::gate::quorum::{Quorum, read_lease};
 use crate::peer::{Contacts, Link, Links, PeerStatus};
 use crate::storage::RaftNode;
+use crate::thresholds::{MISSING_AFTER, SILENT_AFTER, STALL_HOLD_DOWN, STATUS_AGE_MAX};
 use crate::types::{NodeId, Role, View, is_remote};
 
 /// Interval between the status requests of a leader, which must notice a full disk early.
@@ -25,15 +26,6 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of a status request. It ends before the next round, which would otherwise skip the peer.
 const POLL_TIMEOUT: Duration = POLL_INTERVAL.saturating_sub(Duration::from_millis(10));
-/// Maximum age at which a peer's status is still used.
-const STATUS_AGE_MAX: Duration = Duration::from_millis(1200);
-/// Time after which a link that is down or silent counts as missing. A reconnect takes less.
-const MISSING_AFTER: Duration = Duration::from_secs(1);
-/// Time without a status after which a peer counts as cut off.
-const SILENT_AFTER: Duration = Duration::from_secs(3);
-/// Time for which a link counts as missing after it has stalled. A link that drops only large
-/// packets works briefly after each reconnect.
-const STALL_HOLD_DOWN: Duration = Duration::from_secs(3);
 
 // One lost response must not make a status too old, and a status must expire before its sender
 // counts as cut off.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::progress::CommitHistory;
+use crate::group::health::progress::CommitHistory;
 use crate::group::view::LeaderCommitIndex;
 use crate::storage::entry::AppendEntriesRequest;
 

@@ -1,4 +1,4 @@
-//! This node's relation to the leader: contact, connectivity, speed and transfers.
+//! This node's relation to the leader: contact, connectivity and transfers.
 //!
 //! Each node dials each peer, so a link can fail in one direction. Raft needs only the leader's
 //! connections, and a follower forwards writes over its own. Leadership never moves because of a
@@ -6,7 +6,4 @@
 
 pub(crate) mod connectivity;
 pub(crate) mod contact;
-pub(crate) mod monitor;
-pub(crate) mod progress;
-pub(crate) mod slowness;
 pub(crate) mod transfer;

@@ -16,10 +16,10 @@ use tokio::time::sleep;
 use crate::peer::Links;
 use crate::storage::RaftNode;
 use crate::storage::entry::members;
+use crate::thresholds::STATUS_AGE_MAX;
 use crate::types::{DATA_VOTERS_MIN, NodeId, NodeName, Role, View, is_remote};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Returns whether `node` is a witness: by its recent status, or else by the membership. `view`
 /// must be that of a data node.

@@ -9,19 +9,15 @@
 //! record therefore stays valid only while the slave keeps running, apart from shorter
 //! interruptions.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorumlog_runtime::env::Clock;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
+use crate::group::health::progress::CommitHistory;
+use crate::thresholds::LAG_MAX;
 use crate::types::EntryId;
-
-/// A slave is in sync if it has everything that its master had committed this long ago. The time
-/// exceeds the longest wait of a send, so every slave that counts for an acknowledgement qualifies.
-const LAG_MAX: Duration = Duration::from_secs(3);
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Longest time in milliseconds for which a [`LossRecord`] stays valid without a renewal.
 const ABSENCE_MAX_MS: u64 = 25_000;
@@ -93,8 +89,8 @@ pub(super) struct Contact {
     term: u64,
     /// The time of the last request, or `None` if the connection has closed since.
     heard: Option<Instant>,
-    /// The master's commit index during the last [`LAG_MAX`] of contact, oldest first.
-    commits: VecDeque<(Instant, Option<u64>)>,
+    /// The commit indexes of that master.
+    commits: CommitHistory,
 }
 
 /// The state of a slave's contact with its master.
@@ -117,17 +113,10 @@ impl Contact {
             return;
         }
         if term > self.term {
-            self.commits.clear();
+            self.commits = CommitHistory::default();
         }
         (self.term, self.heard) = (term, Some(now));
-        self.commits.retain(|(at, _)| now - *at <= LAG_MAX);
-        if self
-            .commits
-            .back()
-            .is_none_or(|(at, _)| now - *at >= SAMPLE_INTERVAL)
-        {
-            self.commits.push_back((now, committed));
-        }
+        self.commits.record(committed.unwrap_or_default(), now);
     }
 
     pub fn disconnected(&mut self) {
@@ -137,11 +126,10 @@ impl Contact {
     /// Returns the state of a slave whose log ends with `last`. The master counts as lost after
     /// `timeout` without a request.
     pub fn state(&self, last: Option<EntryId>, timeout: Duration, now: Instant) -> State {
-        let Some((_, committed)) = self.commits.front() else {
+        let Some(committed) = self.commits.oldest_within_lag() else {
             return State::Unknown;
         };
-        let in_sync =
-            last.is_some_and(|last| last.term == self.term && Some(last.index) >= *committed);
+        let in_sync = last.is_some_and(|last| last.term == self.term && last.index >= committed);
         match (self.heard.is_some_and(|at| now - at < timeout), in_sync) {
             (true, true) => State::InSync,
             (true, false) => State::Behind,
@@ -170,11 +158,11 @@ mod tests {
         contact.record(3, Some(9000), at(5200));
         for ((term, index), ms, expected) in [
             ((5, 5000), 5100, State::InSync),
-            ((5, 2000), 5100, State::InSync),
+            ((5, 2050), 5100, State::InSync),
             ((5, 1900), 5100, State::Behind),
             ((3, 5000), 5100, State::Behind),
-            ((5, 2000), 5300, State::LostInSync(5)),
-            ((5, 2000), 60_000, State::LostInSync(5)),
+            ((5, 2050), 5300, State::LostInSync(5)),
+            ((5, 2050), 60_000, State::LostInSync(5)),
             ((5, 1900), 60_000, State::LostBehind),
         ] {
             let state = contact.state(Some(EntryId { term, index }), TIMEOUT, at(ms));

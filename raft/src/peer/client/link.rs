@@ -33,14 +33,13 @@ use crate::peer::wire::handshake::{self, HandshakeError, Identity};
 use crate::peer::wire::peer_status::{PeerStatus, Report};
 use crate::peer::wire::writer::Ticket;
 use crate::storage::entry::{AppendEntriesRequest, StreamAppendResult, VoteRequest, VoteResponse};
+use crate::thresholds::{CONGESTED_AFTER, RECEIVES_WITHIN};
 use crate::types::{EntryId, NodeId, NodeName, Position};
 
 /// Timeout of one TCP connection attempt, not including the first lookup and the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A reachable host without a listener refuses a connection within this time.
 const REFUSED_WITHIN: Duration = Duration::from_millis(100);
-/// A working connection receives something within this time, because it is pinged when idle.
-const RESPONDS_WITHIN: Duration = Duration::from_millis(1200);
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 const LAST_BACKOFF: Duration = Duration::from_millis(500);
 /// After a connection that lasted this long, the link reconnects without backoff.
@@ -50,8 +49,6 @@ const GOOD_AFTER: Duration = Duration::from_secs(1);
 const SPARE_BACKOFF: Duration = Duration::from_secs(2);
 /// The time without a response after which a heartbeat is repeated on the spare connection.
 const HEDGE_AFTER: Duration = Duration::from_millis(10);
-/// The time beyond the round trip after which a status request shows a congested connection.
-const CONGESTED_AFTER: Duration = Duration::from_millis(100);
 /// Maximum number of calls in flight to one peer. Further calls wait.
 pub const CALLS_PER_LINK: usize = 1024;
 /// How long a call to a peer waits for a connection to that peer.
@@ -208,7 +205,7 @@ impl Link {
     /// Returns whether this node's connection to the peer has recently carried a response.
     pub(crate) fn responds(&self) -> bool {
         self.current()
-            .is_some_and(|conn| conn.progress.since_received() < RESPONDS_WITHIN)
+            .is_some_and(|conn| conn.progress.since_received() < RECEIVES_WITHIN)
     }
 
     /// Counts a connection from the peer until the result is dropped. The peer is running, so a

@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorumlog_api::{Cause, ClientRequest, Failure, LogPoint, Outcome, Principal, REPLY_WITHIN};
 use quorumlog_limits::{Limits, LogRateLimit, Permit};
+use quorumlog_raft::thresholds::UNREACHABLE_AFTER;
 use quorumlog_raft::{CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View, is_remote};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -40,8 +41,6 @@ const LONG_POLLS_MAX: usize = CALLS_PER_LINK / 2;
 const LONG_POLL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The grace period in which a former leader may still respond to forwarded reads.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(200);
-/// A peer that has been disconnected for this long is skipped when all nodes are queried.
-const UNREACHABLE_AFTER: Duration = Duration::from_millis(300);
 
 pub(super) struct Forwarding {
     group: Group,

@@ -50,13 +50,7 @@ impl<N: Send + Sync> Router<N> {
             passes: Mutex::default(),
             committing_offset: Mutex::default(),
             delayed_until: Mutex::new(tokio::time::Instant::now()),
-            pauses: Default::default(),
         });
-        let pauses = router.pauses.clone();
-        tasks.spawn(
-            "pause detection",
-            async move { match pauses.watch().await {} },
-        );
         tasks.spawn("write stream", Sender::run(router.clone()));
         router
     }
@@ -75,7 +69,7 @@ impl<N: Send + Sync> Router<N> {
                  keep fewer sends in flight"
             ))));
         }
-        request.deadline = match self.pauses.deadline(&request, endpoint) {
+        request.deadline = match pauses::deadline(self.routing.group.pauses(), &request, endpoint) {
             Ok(deadline) => deadline,
             Err(refusal) => return responder.respond(Err(refusal)),
         };

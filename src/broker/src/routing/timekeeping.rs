@@ -16,13 +16,13 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use quorumlog_api::REPLY_WITHIN;
+use quorumlog_raft::thresholds::MISSING_AFTER;
 use quorumlog_raft::{NodeId, Role, is_remote};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::Command;
 use tokio::time::Instant;
 
 use super::clock::{PeerTime, SKEW_WARNING_MS};
-use super::handle::leadership::LOST_AFTER;
 use super::{PEER_QUERY_TIMEOUT, Routing, wait_for_change};
 
 /// The interval at which the clocks are compared.
@@ -166,7 +166,7 @@ impl Survey {
         let system_ms = routing.group.env().clock.wall_ms();
         let asked_ms = routing.clock.log_time_ms();
         // Skip unreachable peers, or a promotion would wait for the old master.
-        let unreachable = routing.group.unreachable_peers(LOST_AFTER);
+        let unreachable = routing.group.unreachable_peers(MISSING_AFTER);
         let peers = routing.group.others().into_iter();
         let responses: FuturesUnordered<_> = peers
             .filter(|node| !unreachable.contains(node) && !is_remote(*node))

@@ -11,6 +11,7 @@ use quorumlog_client::tls::{Acceptor, TlsError};
 use quorumlog_config::NameServerConfig;
 use quorumlog_limits::Limits;
 use quorumlog_protocol::frame::{Frame, Reply};
+use quorumlog_raft::group::Pauses;
 use quorumlog_runtime::env::ClientListener;
 use tokio::time::Instant;
 
@@ -23,7 +24,7 @@ use crate::handlers::naming::{NameServer, Standalone, common_endpoints, expire_b
 use crate::routing::endpoint::authorizer::Authorizer;
 use crate::routing::endpoint::{Audience, Endpoints, Handler, Prepared};
 use crate::routing::request::Request;
-use crate::routing::router::pauses::Pauses;
+use crate::routing::router::pauses;
 
 /// The state and the request table of a name server.
 pub struct Service {
@@ -84,7 +85,7 @@ impl Service {
 
     fn handle(&self, request: &Request) -> Outcome {
         let endpoint = self.endpoints.admit(request, &self.authorizer)?;
-        self.pauses.deadline(request, endpoint)?;
+        pauses::deadline(&self.pauses, request, endpoint)?;
         let outcome = match endpoint.handler {
             Handler::Read(_, read) => read(&self.server, request).now_or_never(),
             Handler::Write(_, prepare, _) => match prepare(&self.server, request)? {

@@ -5,7 +5,7 @@
 
 use quorumlog_api::{Names, reasons};
 use quorumlog_client::status::{Health, Member, NodeReport, Replica, leader, reports};
-use quorumlog_raft::group::{SUPPORTED_RATE, WAIT_MAX};
+use quorumlog_raft::thresholds::{SUPPORTED_RATE, WAIT_MAX};
 
 /// Returns the replicas of the main site whose speed `leader` knows.
 fn measured(leader: &NodeReport) -> impl Iterator<Item = &Replica> + Clone {

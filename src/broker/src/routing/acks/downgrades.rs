@@ -10,15 +10,9 @@ use std::time::Duration;
 use quorumlog_config::{AckPolicy, Copies};
 use quorumlog_raft::NodeId;
 use quorumlog_raft::group::Speed;
+use quorumlog_raft::thresholds::{FORGOTTEN_AFTER, RETURNS_AFTER};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
-
-/// The time for which a removed replica must keep up before it returns.
-const RETURNS_AFTER: Duration = Duration::from_secs(30);
-
-/// A replica that has not responded for this long is taken for dead, and returns like any other. A
-/// lossy link has shorter gaps.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
 
 /// The removed replicas.
 #[derive(Default)]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorumlog_raft::group::{LAG_MAX, Progress};
+use quorumlog_raft::group::Progress;
+use quorumlog_raft::thresholds::LAG_MAX;
 use quorumlog_raft::{NodeId, Role, is_remote};
 use tokio::time::{Instant, sleep};
 

@@ -1,14 +1,11 @@
 //! This node's knowledge of the leader, and the detection of a lost master or majority.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
+use quorumlog_raft::thresholds::MISSING_AFTER;
 use quorumlog_raft::{NodeId, Role};
 
 use crate::routing::Routing;
-
-/// Requests stop waiting for a leader once a majority has been unreachable for this long.
-pub(in crate::routing) const LOST_AFTER: Duration = Duration::from_secs(1);
 
 /// This node's knowledge of the group's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +53,7 @@ impl Routing {
     /// Returns this node's knowledge of the leader.
     pub(crate) fn leadership(&self) -> Leadership {
         let is_certain = || {
-            let stopped = self.group.stopped(LOST_AFTER);
+            let stopped = self.group.stopped(MISSING_AFTER);
             leave_no_majority(&stopped, &self.group.view().borrow().voters)
         };
         if self.has_no_master() {
@@ -100,7 +97,7 @@ impl Routing {
     /// Returns whether this node has been unable to reach a majority of the voters for a second,
     /// and reaches no working leader either.
     pub(in crate::routing) fn has_lost_majority(&self) -> bool {
-        let unreachable = self.group.unreachable_peers(LOST_AFTER);
+        let unreachable = self.group.unreachable_peers(MISSING_AFTER);
         let is_lost = leave_no_majority(&unreachable, &self.group.expected_voters());
         is_lost && !self.group.connectivity().reaches_leader()
     }

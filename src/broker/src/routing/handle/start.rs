@@ -7,13 +7,13 @@ use parking_lot::Mutex;
 use quorumlog_config::Config;
 use quorumlog_limits::Limits;
 use quorumlog_raft::Group;
+use quorumlog_raft::thresholds::MISSING_AFTER;
 use quorumlog_runtime::tasks::Tasks;
 use quorumlog_store::Store;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::freshness::{announce_readiness, watch_freshness};
-use super::leadership::LOST_AFTER;
 use crate::routing::acks::Acks;
 use crate::routing::backlog::Backlog;
 use crate::routing::clock::GroupClock;
@@ -72,7 +72,7 @@ impl Routing {
                 started: Instant::now(),
                 master_timeout: config
                     .is_master_slave()
-                    .then(|| LOST_AFTER.max(2 * config.election_max)),
+                    .then(|| MISSING_AFTER.max(2 * config.election_max)),
                 registers: !config.name_servers.is_empty(),
                 lagged: Mutex::default(),
                 barrier: Barrier::default(),

@@ -247,7 +247,8 @@ impl<N: Send + Sync> Router<N> {
             let view = view.borrow();
             view.ready && view.leader == Some(view.node)
         };
-        stall.is_lasting |= !leads && self.routing.has_lost_majority() && !group.has_just_resumed();
+        stall.is_lasting |=
+            !leads && self.routing.has_lost_majority() && !group.pauses().has_just_resumed();
         self.routing.stream.expire(Instant::now(), Some(&stall));
     }
 }

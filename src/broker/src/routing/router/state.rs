@@ -12,7 +12,6 @@ use quorumlog_runtime::tasks::detach;
 use tokio::sync::SetOnce;
 
 use super::pass::Pass;
-use super::pauses::Pauses;
 use crate::routing::Routing;
 use crate::routing::endpoint::authorizer::Authorizer;
 use crate::routing::endpoint::{Endpoint, Endpoints};
@@ -58,7 +57,6 @@ pub struct Router<N: 'static> {
     pub(super) delayed_until: Mutex<tokio::time::Instant>,
     /// A lock that is held from the validation of an offset commit until the commit is queued.
     pub(super) committing_offset: Mutex<()>,
-    pub(super) pauses: Arc<Pauses>,
 }
 
 impl<N: Send + Sync> Router<N> {

@@ -116,7 +116,7 @@ impl<N: Send + Sync> Router<N> {
 
     fn admission(&self, gate: Result<(), Refusal>, is_local: bool) -> Admission {
         // After a pause of this process, another leader may work. The writes wait for its news.
-        let hold = match gate.is_err() && self.routing.group.has_just_resumed() {
+        let hold = match gate.is_err() && self.routing.group.pauses().has_just_resumed() {
             true => Duration::MAX,
             false => self.routing.write_hold,
         };

@@ -23,7 +23,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use quorumlog_api::REPLY_WITHIN;
 use quorumlog_raft::CALLS_PER_LINK;
-use quorumlog_raft::group::{SUPPORTED_RATE, WAIT_MAX};
+use quorumlog_raft::thresholds::{SUPPORTED_RATE, WAIT_MAX};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 

@@ -8,10 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The lag above which a node is behind. Without a sample for this long, its lag is unknown.
-pub const LAG_MAX: Duration = Duration::from_secs(3);
-/// The lag below which a node has caught up. The distance to [`LAG_MAX`] prevents flapping.
-const CAUGHT_UP_LAG: Duration = Duration::from_secs(1);
+use crate::thresholds::{CAUGHT_UP_LAG, LAG_MAX};
+
 /// Reports within this interval share one sample.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The age at which a sample is dropped. A promotion can lower the commit index, so no sample may
@@ -30,7 +28,7 @@ pub enum Progress {
 }
 
 /// The recent commit indexes of the group.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct CommitHistory {
     /// The time of each sample and its index, oldest first.
     samples: VecDeque<(Instant, u64)>,
@@ -47,6 +45,16 @@ impl CommitHistory {
                 self.samples.push_back((now, index));
             }
         }
+    }
+
+    /// Returns the index that was committed up to [`LAG_MAX`] before the latest sample.
+    pub fn oldest_within_lag(&self) -> Option<u64> {
+        let (latest, _) = self.samples.back()?;
+        let mut recent = self
+            .samples
+            .iter()
+            .filter(|(at, _)| *latest - *at <= LAG_MAX);
+        recent.next().map(|(_, index)| *index)
     }
 
     /// Returns whether the node was [`Progress::Behind`] when a leader last worked, and lacks

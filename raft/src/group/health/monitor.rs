@@ -6,28 +6,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::slowness::{SUPPORTED_RATE, Second, Speed, Trend};
+use super::pauses::Pauses;
+use super::slowness::{Second, Speed, Trend};
 use crate::log::Log;
 use crate::peer::{Link, Links};
+use crate::thresholds::{BUSY_AFTER, RESPONDS_WITHIN, STARVED_AFTER, SUPPORTED_RATE};
 use crate::types::{NodeId, Position, Role, View};
 
 /// The intervals between the samples of a leader, and of other nodes.
 const LEADER_TICK: Duration = Duration::from_millis(50);
 const TICK: Duration = Duration::from_millis(250);
 const SECOND: Duration = Duration::from_secs(1);
-/// A sample that is this late shows that this process has not run. The replicas are not to blame.
-const STARVED_AFTER: Duration = Duration::from_millis(150);
-/// A gap of this length between two samples is a pause of the process.
-const PAUSED_AFTER: Duration = Duration::from_secs(1);
-/// A replica without a response for this long is not slow, but missing.
-const RESPONDS_WITHIN: Duration = Duration::from_secs(1);
-/// The age from which a missing entry shows a backlog.
-const BUSY_AFTER: Duration = Duration::from_millis(100);
 /// The number of samples of the log's end that are kept. They cover at least ten seconds.
 const ENDS_MAX: usize = 200;
 /// The number of consecutive seconds without a queue after which a round trip may rise.
@@ -63,8 +56,7 @@ pub(crate) struct Monitor {
     view: watch::Receiver<View>,
     pub served_bytes: OnceLock<ServedBytes>,
     pub speeds: watch::Sender<Speeds>,
-    /// The end of the last pause of this process, and the time of the last sample.
-    awake: Mutex<(Option<Instant>, Instant)>,
+    pub pauses: Arc<Pauses>,
 }
 
 /// The end of the leader's log, and the time at which a sample first showed it.
@@ -120,26 +112,20 @@ impl Monitor {
             view,
             served_bytes: OnceLock::new(),
             speeds: watch::Sender::default(),
-            awake: Mutex::new((None, Instant::now())),
+            pauses: Arc::default(),
         })
-    }
-
-    /// Returns whether this process has resumed from a pause within the last second. It may not
-    /// have read the messages of its peers yet, so their silence is no evidence.
-    pub fn has_just_resumed(&self) -> bool {
-        let (resumed, sampled) = *self.awake.lock();
-        sampled.elapsed() >= PAUSED_AFTER || resumed.is_some_and(|at| at.elapsed() < SECOND)
     }
 
     /// Takes samples, and publishes the speeds every second. Never returns.
     pub async fn run(self: Arc<Self>) {
         let (mut leading, mut totals) = (None::<Leading>, Totals::default());
         let mut begun = Instant::now();
+        let mut sampled = begun;
         loop {
             let tick = leading.as_ref().map_or(TICK, |_| LEADER_TICK);
             sleep(tick).await;
             let now = Instant::now();
-            let elapsed = self.record_sample(now);
+            let elapsed = now - std::mem::replace(&mut sampled, now);
             let term = {
                 let view = self.view.borrow();
                 (view.role == Role::Leader).then_some(view.term)
@@ -169,16 +155,6 @@ impl Monitor {
                 begun = now;
             }
         }
-    }
-
-    /// Returns the time since the previous sample.
-    fn record_sample(&self, now: Instant) -> Duration {
-        let (resumed, sampled) = &mut *self.awake.lock();
-        let elapsed = now - std::mem::replace(sampled, now);
-        if elapsed >= PAUSED_AFTER {
-            *resumed = Some(now);
-        }
-        elapsed
     }
 
     fn sample(&self, leading: &mut Leading, now: Instant, elapsed: Duration) {

@@ -15,22 +15,12 @@ use std::time::Duration;
 
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
-/// The lowest rate of a supported link, in bytes per second (40 Mbit/s).
-pub const SUPPORTED_RATE: u64 = 5_000_000;
-/// The time beyond the round trip within which a replica is expected to store an entry.
-pub const WAIT_MAX: Duration = Duration::from_millis(200);
+use crate::thresholds::{BUSY_MIN, CATCH_UP_WAIT_MIN, LATE_SECONDS, SUPPORTED_RATE, WAIT_MAX};
+
 /// A larger request has a large message, or is on a fast link.
 const BATCH_BYTES_MAX: u64 = 300 << 10;
 /// The initial congestion window in bytes: ten packets (RFC 6928).
 const TCP_WINDOW_INITIAL: u64 = 14_600;
-/// The number of consecutive late seconds that make a replica slow. The first and the last one may
-/// be late for only a moment, so with three of them a single stall of 1.3 s could suffice.
-const LATE_SECONDS: usize = 4;
-/// The time within those seconds for which entries must have waited. Two short pauses can touch
-/// four seconds, and must not cost a copy or an election.
-const BUSY_MIN: Duration = Duration::from_secs(2);
-/// No write waits for an entry of this age. A smaller lag also shrinks by chance.
-const CATCH_UP_WAIT_MIN: Duration = Duration::from_millis(2600);
 
 /// The measurements of one replica during about one second.
 #[derive(Clone, Copy, Debug, Default)]
