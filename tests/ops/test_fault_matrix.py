@@ -61,8 +61,6 @@ class Mode:
     # The number of replicas that acknowledge a send in a healthy group.
     copies: int = 2
     has_witness: bool = False
-    # Whether a send with the status FLUSH_SLAVE_TIMEOUT has passed.
-    accepts_slave_timeout: bool = False
 
 
 SMALL_GAP = dict(haMaxGapNotInSync=262144)
@@ -72,7 +70,7 @@ FIVE_VOTERS = Mode(5, copies=3)
 WITNESS = Mode(has_witness=True)
 ALL_ACK = Mode(3, controller, dict(allAckInSyncStateSet=True, **SMALL_GAP), copies=3)
 ADAPTIVE_PAIR = Mode(2, master_slave, dict(enableAutoInSyncReplicas=True, **ADAPTIVE, **SMALL_GAP))
-SYNC_MASTER = Mode(2, master_slave, SMALL_GAP, accepts_slave_timeout=True)
+SYNC_MASTER = Mode(2, master_slave, SMALL_GAP)
 
 
 @dataclass
@@ -101,6 +99,8 @@ LIGHT = Load(100, 4 * KIB)
 TWO_MB = Load(125, 16 * KIB)
 # The sends of `TWO_MB` per second that TCP carries with an RTT of 20 ms and 1 % of loss.
 LOSSY_CAPACITY = 55
+# The same for a link of 8 Mbit/s.
+ONE_MB_CAPACITY = 58
 
 # A fault takes a `Trial`, and returns a context that repairs the fault at its end.
 
@@ -218,7 +218,8 @@ CELLS = [
     ),
     Cell("g4-narrow-slave-adaptive", ADAPTIVE_PAIR, REPLICA, ONE_MB_TO_REPLICA, TWO_MB),
     Cell("g4-narrow-replica-all-ack", ALL_ACK, REPLICA, ONE_MB_TO_REPLICA, TWO_MB),
-    Cell("g4-narrow-slave-sync-master", SYNC_MASTER, REPLICA, ONE_MB_TO_REPLICA, TWO_MB),
+    Cell("g4-narrow-slave-sync-master", SYNC_MASTER, REPLICA, ONE_MB_TO_REPLICA, TWO_MB, capacity=ONE_MB_CAPACITY),
+    Cell("slow-disk-slave-sync-master", SYNC_MASTER, REPLICA, slow_disk, Load(20, 4 * KIB)),
     Cell("dead-leader-witness", WITNESS, LEADER, dead, LIGHT),
     Cell("dead-slave-adaptive", ADAPTIVE_PAIR, REPLICA, dead, LIGHT),
     Cell("frozen-leader-five-voters", FIVE_VOTERS, LEADER, frozen, LIGHT),
@@ -362,9 +363,7 @@ class Trial:
         return [result for result in self.results if start <= result.begun - self.fault_time < end]
 
     def has_passed(self, result):
-        lacks_slave = result.error.startswith(FLUSH_SLAVE_TIMEOUT)
-        is_tolerated = lacks_slave and self.cell.mode.accepts_slave_timeout
-        return (not result.error or is_tolerated) and result.seconds <= CLIENT_TIMEOUT
+        return not result.error and result.seconds <= CLIENT_TIMEOUT
 
     def share(self, *period):
         sends = self.sends(*period)

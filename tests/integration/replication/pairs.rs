@@ -140,3 +140,22 @@ async fn send_results_match_the_rocketmq_documentation() {
         check_results(row).await;
     }
 }
+
+/// The pauses stand for a disk that takes 400 ms for each write.
+#[apply(simulated)]
+async fn a_sync_master_waits_for_a_slow_slave_that_confirms_in_time() {
+    let pair = Pair::start(1, "").await;
+    let master = pair.connect(0).await;
+    create_topic(&master, TOPIC).await;
+    until_stored(&master, TOPIC).await;
+    for number in 0..30 {
+        pair.pause(1);
+        let resume = async {
+            sleep(Duration::from_millis(400)).await;
+            pair.resume(1);
+        };
+        let key = number.to_string();
+        let (result, ()) = tokio::join!(send(&master, TOPIC, &key), resume);
+        assert_eq!(result, STORED, "send {number}");
+    }
+}

@@ -133,7 +133,7 @@ impl Acks {
     }
 
     /// Returns the replicas that have left the in-sync set because they are slow, or recently were.
-    pub fn slow(&self) -> BTreeSet<NodeId> {
+    fn slow(&self) -> BTreeSet<NodeId> {
         self.with_cache(|cache| cache.slow.clone())
     }
 
@@ -209,7 +209,7 @@ impl Acks {
 
     /// Returns whether this node is the leader, and stores sends but returns `SLAVE_NOT_AVAILABLE`.
     pub fn lacks_slaves(&self) -> bool {
-        let in_sync = self.with_cache(|cache| cache.in_sync.len() + cache.slow.len());
+        let in_sync = self.with_cache(|cache| cache.in_sync.len());
         self.policy.is_enabled
             && in_sync >= self.majority()
             && matches!(self.required(in_sync), RequiredAcks::Copies(copies) if copies > in_sync)
@@ -224,8 +224,7 @@ impl Acks {
         self.policy.wait
     }
 
-    /// Waits until the required replicas have a committed entry, or until `deadline`. Does not wait
-    /// for a slow replica.
+    /// Waits until the required replicas have a committed entry, or until `deadline`.
     pub async fn confirm(&self, entry: EntryId, deadline: Instant) -> AckStatus {
         assert!(self.policy.is_enabled, "only a policy delays {entry:?}");
         let mut copies = self.group.copies(entry);
@@ -242,9 +241,6 @@ impl Acks {
                 }
                 RequiredAcks::Copies(copies) if in_sync.len() >= copies => {}
                 RequiredAcks::AllInSync if !in_sync.is_empty() => {}
-                RequiredAcks::Copies(copies) if in_sync.len() + self.slow().len() >= copies => {
-                    return AckStatus::SlaveTimeout;
-                }
                 RequiredAcks::AllInSync | RequiredAcks::Copies(_) | RequiredAcks::Refuse => {
                     return AckStatus::NoSlave;
                 }
@@ -293,11 +289,8 @@ impl Acks {
             _ if now.len() < majority => "refused".to_string(),
             RequiredAcks::Refuse => "refused".to_string(),
             RequiredAcks::AllInSync => format!("acknowledged by {} replica(s)", now.len()),
-            RequiredAcks::Copies(copies) if copies > now.len() + self.slow().len() => {
-                "stored, with status SLAVE_NOT_AVAILABLE".to_string()
-            }
             RequiredAcks::Copies(copies) if copies > now.len() => {
-                "stored, with status FLUSH_SLAVE_TIMEOUT".to_string()
+                "stored, with status SLAVE_NOT_AVAILABLE".to_string()
             }
             RequiredAcks::Copies(copies) => {
                 format!("acknowledged by {} replica(s)", copies.max(majority))

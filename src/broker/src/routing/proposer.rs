@@ -728,8 +728,7 @@ async fn deliver_confirmed(acks: &Acks, done: &Done, writes: Vec<Option<Queued>>
     while let Some(next) = waiting.iter().flatten().map(until).min() {
         let acknowledged = acks.confirm(done.id, next).await;
         let now = Instant::now();
-        // A slow replica causes the timeout before any deadline.
-        let is_over = acknowledged != AckStatus::SlaveTimeout || now < next;
+        let is_over = acknowledged != AckStatus::SlaveTimeout;
         waited = now - begun;
         let ended = |write: &mut Queued| is_over || until(write) <= now;
         let ended_writes = waiting.iter_mut().map(|write| write.take_if(ended));

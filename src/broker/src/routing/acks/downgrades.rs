@@ -50,16 +50,14 @@ impl Downgrades {
                 && now < removal.responded + FORGOTTEN_AFTER
                 && (now < removal.trailed + RETURNS_AFTER || is_late)
         });
-        let (wanted, is_fixed) = match policy.copies {
-            Copies::Exactly(copies) => (copies, true),
-            Copies::AtMost(copies) => (copies, false),
-            Copies::AllInSync => (usize::MAX, false),
+        let wanted = match policy.copies {
+            // A fixed number cannot do without the replica, which may still confirm a send in time.
+            Copies::Exactly(_) => 0,
+            Copies::AtMost(copies) => copies,
+            Copies::AllInSync => usize::MAX,
         };
-        // With a fixed number, each send without the replica fails, so it returns immediately.
         let is_slow = |node: &NodeId| {
-            let speed = speeds.get(node);
-            let stays_out = !is_fixed || speed.is_none_or(|speed| speed.is_late);
-            speed.is_some_and(|speed| speed.is_slow) || (self.0.contains_key(node) && stays_out)
+            speeds.get(node).is_some_and(|speed| speed.is_slow) || self.0.contains_key(node)
         };
         let mut slow: Vec<NodeId> = in_sync.iter().copied().filter(is_slow).collect();
         if in_sync.len() - slow.len() >= wanted || sabotage::on(Sabotage::SlowReplicaInSync) {
@@ -131,7 +129,7 @@ mod tests {
             ((AtMost(2), 1, 1), "sf", ""),
             ((AtMost(2), 1, 1), "ss", "12"),
             ((AtMost(3), 2, 1), "ss", "2"),
-            ((Exactly(2), 1, 1), "s", "1"),
+            ((Exactly(2), 1, 1), "s", ""),
             ((Exactly(2), 2, 1), "s", ""),
             ((AllInSync, 1, 2), "sf", "1"),
             ((AllInSync, 1, 2), "ss", "2"),
@@ -144,26 +142,21 @@ mod tests {
 
     #[test]
     fn a_removed_replica_returns_after_it_has_kept_up_for_30_seconds() {
-        let (start, mut adaptive, mut fixed) =
-            (Instant::now(), Downgrades::default(), Downgrades::default());
-        // Columns: the second, the replica, and its removal with an adaptive and a fixed number.
+        let (start, mut state) = (Instant::now(), Downgrades::default());
         for (second, replica, expected) in [
-            (0, "s", ["1", "1"]),
-            (4, "-", ["1", "1"]),
-            (5, "f", ["1", ""]),
-            (20, "t", ["1", "1"]),
-            (49, "f", ["1", ""]),
-            (50, "l", ["1", "1"]),
-            (51, "f", ["", ""]),
-            (52, "l", ["", ""]),
-            (60, "s", ["1", "1"]),
-            (65, "-", ["", ""]),
+            (0, "s", "1"),
+            (4, "-", "1"),
+            (5, "f", "1"),
+            (20, "t", "1"),
+            (49, "f", "1"),
+            (50, "l", "1"),
+            (51, "f", ""),
+            (52, "l", ""),
+            (60, "s", "1"),
+            (65, "-", ""),
         ] {
             let now = start + Duration::from_secs(second);
-            let found = [
-                removed(&mut adaptive, (AtMost(2), 1, 1), replica, now),
-                removed(&mut fixed, (Exactly(2), 1, 1), replica, now),
-            ];
+            let found = removed(&mut state, (AtMost(2), 1, 1), replica, now);
             assert_eq!(found, expected, "{second}");
         }
     }
