@@ -362,6 +362,8 @@ registry! {
     GivesWayAgain = "gives-way-again";
     /// A slow leader gives way regardless of the time that an election takes.
     GivesWayEarly = "gives-way-early";
+    /// A slow leader gives way although a missing voter has returned with a fast link.
+    GivesWayUnchecked = "gives-way-unchecked";
     /// A late replica is slow at any output of its leader.
     FloodIsSlow = "flood-is-slow";
     /// A replica is late although the leader's own disk is as slow.

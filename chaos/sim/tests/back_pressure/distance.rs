@@ -31,7 +31,7 @@ pub(super) fn start_in(zones: Zones) -> Testbed {
     )
 }
 
-fn start_with(zones: Zones, keys: &str) -> Testbed {
+pub(super) fn start_with(zones: Zones, keys: &str) -> Testbed {
     let mut group = start(keys);
     let network = group.network();
     network.set_zones(Some(zones));

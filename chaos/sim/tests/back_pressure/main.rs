@@ -2,6 +2,7 @@
 
 mod consumers;
 mod distance;
+mod pauses;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -5,7 +5,8 @@
 //! 1. The leader finds that each majority needs a slow link (`health::slowness`). It cannot
 //!    distinguish its own bad cable from bad links everywhere, so it *gives way* once. It
 //!    first waits as long as an election can take, so that a brief fault causes no longer outage.
-//! 2. It checks that a data voter which has not given way reaches a majority without it.
+//! 2. It checks that a data voter which has not given way reaches a majority without it. A voter
+//!    that was missing in step 1 may have returned meanwhile, and must not have a fast link.
 //! 3. It resigns as a witness does, and pauses until another node leads. A transfer would need its
 //!    whole log to cross the bad link. A follower that finds the resignation in its status drops the
 //!    entries that are still on their way, because they would renew its lease. If no other voter
@@ -21,18 +22,19 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use tokio::time::timeout;
 
 use super::observer::Observer;
 use super::rules::GIVING_WAY_LEASES;
 use crate::group::health::monitor::Monitor;
-use crate::group::health::slowness::{count_slow_second, needs_slow_link};
+use crate::group::health::slowness::{Speed, count_slow_second, needs_slow_link};
 use crate::group::leadership::connectivity::Connectivity;
 use crate::group::leadership::transfer::{TransferError, Transfers};
 use crate::storage::forced_vote::resign;
 use crate::thresholds::SUPPORTED_RATE;
-use crate::types::{NodeId, View};
+use crate::types::{NodeId, View, candidate_of};
 
 /// Ends the terms in which this data voter leads through slow links.
 pub(crate) struct SlowLeader {
@@ -57,10 +59,27 @@ impl SlowLeader {
             let is_slow = needs_slow_link(&followers);
             slow_seconds = count_slow_second(slow_seconds, &followers);
             let lasts = slow_seconds > election.as_secs() || sabotage::on(Sabotage::GivesWayEarly);
-            if is_slow && lasts && !is_marked && !sabotage::on(Sabotage::SlowLeaderStays) {
-                self.give_way(&view).await;
+            if is_slow
+                && lasts
+                && !is_marked
+                && !sabotage::on(Sabotage::SlowLeaderStays)
+                && self.transfers.can_be_replaced(&view).await
+                && self.is_still_slow(&view, followers).await
+            {
+                self.give_way().await;
             }
         }
+    }
+
+    /// Returns whether each majority needs a slow link, if the missing voters that now respond
+    /// promptly count as fast.
+    async fn is_still_slow(&self, view: &View, speeds: Vec<Option<Speed>>) -> bool {
+        let current = |(voter, speed): (NodeId, Option<Speed>)| async move {
+            let has_returned = speed.is_none() && self.connectivity.is_prompt(voter).await;
+            speed.or(has_returned.then(Speed::default))
+        };
+        let speeds = join_all(followers(view).zip(speeds).map(current)).await;
+        needs_slow_link(&speeds) || sabotage::on(Sabotage::GivesWayUnchecked)
     }
 
     /// Resigns after a transfer to `to` has failed with `error`, if slow links can explain that
@@ -85,7 +104,7 @@ impl SlowLeader {
         if !is_explained || is_flooded {
             return Err(error);
         }
-        if !self.give_way(&view).await {
+        if !self.transfers.can_be_replaced(&view).await || !self.give_way().await {
             // A transfer that has begun can end in the late election of any voter. Otherwise another
             // leader is a success only if it was requested, or if this node has given way meanwhile.
             let has_left = error == NotElected || self.observer.has_given_way();
@@ -104,20 +123,26 @@ impl SlowLeader {
         self.connectivity.view.borrow().clone()
     }
 
-    /// Performs the steps 2 and 3, and returns whether this node has resigned.
-    async fn give_way(&self, view: &View) -> bool {
-        let can_be_replaced = self.transfers.can_be_replaced(view).await;
+    /// Performs step 3, and returns whether this node has given way.
+    async fn give_way(&self) -> bool {
         // The statuses take time. This node may have won again after a failed transfer.
+        let raft = &self.connectivity.raft;
+        let vote = raft
+            .with_raft_state(|state| state.vote_ref().leader_id)
+            .await;
         let view = self.view();
-        if !can_be_replaced || other_leader(&view).is_some() {
+        let (Ok(vote), None) = (vote, other_leader(&view)) else {
             return false;
-        }
+        };
         tracing::warn!(
             "this leader gives way to another voter, because its links are too slow for a \
              majority. Check its network path (docs/guides/failover.md#slow-nodes)"
         );
         self.observer.record_resignation();
-        resign(&self.connectivity.raft, view.term).await;
+        // A successor is known as the leader only from its first append. Its term must not end.
+        if candidate_of(vote.voted_for) == view.node {
+            resign(raft, vote.term).await;
+        }
         true
     }
 }

@@ -17,7 +17,9 @@ use crate::group::config::RaftConfig;
 use crate::group::gate::quorum::{Quorum, read_lease};
 use crate::peer::{Contacts, Link, Links, PeerStatus};
 use crate::storage::RaftNode;
-use crate::thresholds::{MISSING_AFTER, SILENT_AFTER, STALL_HOLD_DOWN, STATUS_AGE_MAX};
+use crate::thresholds::{
+    CONGESTED_AFTER, MISSING_AFTER, SILENT_AFTER, STALL_HOLD_DOWN, STATUS_AGE_MAX,
+};
 use crate::types::{NodeId, Role, View, is_remote};
 
 /// Interval between the status requests of a leader, which must notice a full disk early.
@@ -210,6 +212,15 @@ impl Connectivity {
     pub fn is_congested(&self, peer: NodeId) -> bool {
         let link = self.links.get(peer);
         link.is_some_and(|link| link.was_congested(SILENT_AFTER))
+    }
+
+    /// Returns whether a status request to `peer` passes the main connection without a queue.
+    pub(crate) async fn is_prompt(&self, peer: NodeId) -> bool {
+        let Some(link) = self.links.get(peer) else {
+            return false;
+        };
+        let bound = link.round_trip().unwrap_or_default() + CONGESTED_AFTER;
+        link.peer_status(bound).await.is_some()
     }
 
     /// Returns whether `peer` has reported that it gave way as a slow leader within 30 minutes.

@@ -64,12 +64,27 @@ impl Testbed {
 
     /// Pauses a node.
     pub fn pause(&mut self, node: usize) {
+        self.set_paused(node, true);
+    }
+
+    /// Runs for `ms` milliseconds while a node is paused.
+    pub fn pause_for(&mut self, node: usize, ms: u64) {
+        self.set_paused(node, true);
+        self.run_for(ms);
+        self.set_paused(node, false);
+    }
+
+    fn set_paused(&mut self, node: usize, is_paused: bool) {
         if let Some(process) = &self.voters.nodes[self.machine(node)].process {
-            self.voters
-                .simulation
-                .scheduler
-                .set_paused(process.id, true);
+            let scheduler = &mut self.voters.simulation.scheduler;
+            scheduler.set_paused(process.id, is_paused);
         }
+    }
+
+    /// Returns the term of a node, if it leads.
+    pub fn leader_term(&self, node: usize) -> Option<u64> {
+        let node = &self.voters.nodes[self.machine(node)];
+        node.running().and_then(NodeHandles::leader_term)
     }
 
     /// Sets the time of the batches of log writes that a node begins from now on.
