@@ -26,6 +26,8 @@ use std::time::Duration;
 
 use quorumlog_api::{ClientRequest, Failure, Outcome, RequestKind, Responder};
 use quorumlog_limits::Permit;
+use quorumlog_raft::group::Pauses;
+use quorumlog_raft::thresholds::PAUSED_AFTER;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_runtime::timing::TimedMutex;
 use quorumlog_store::{Deadline, OPEN_NUMBERS_MAX, WriteId};
@@ -104,6 +106,7 @@ type Diagnose = Box<dyn Fn(Failure, Instant) -> Failure + Send + Sync>;
 
 pub(super) struct Stream {
     state: TimedMutex<State>,
+    pauses: Arc<Pauses>,
     diagnose: Diagnose,
     /// Wakes the sender.
     pub changed: Notify,
@@ -378,6 +381,7 @@ impl Stream {
     /// Creates an empty stream. `session` must be random. `diagnose` runs without the lock.
     pub fn new(
         session: u64,
+        pauses: Arc<Pauses>,
         diagnose: impl Fn(Failure, Instant) -> Failure + Send + Sync + 'static,
     ) -> Stream {
         let state = State {
@@ -388,6 +392,7 @@ impl Stream {
         };
         Stream {
             state: TimedMutex::new(state),
+            pauses,
             diagnose: Box::new(diagnose),
             changed: Notify::new(),
             has_pass: AtomicBool::new(false),
@@ -525,6 +530,8 @@ impl Stream {
         // from an earlier pass would end the pass that is already repeating the attempt.
         let ends_pass = needs_attempt && pass == state.pass && !write.is_expiring(now);
         match &result {
+            // The time of a pause would pass for an overload, and refuse the next burst.
+            _ if now - slot.numbered >= PAUSED_AFTER && self.pauses.has_just_resumed() => {}
             AttemptResult::Applied(Ok(_)) => {
                 state.path.measure(slot.bytes_ahead, slot.numbered, now)
             }

@@ -46,9 +46,11 @@ impl Routing {
         let stages = Arc::new(WriteStages::new(group.reader().timeline().clone()));
         let backlog = Arc::new(Backlog::new(config.disk_reserve));
         let (observed, held) = (group.clone(), backlog.clone());
-        let stream = Stream::new(group.incarnation(), move |failure, arrived| {
-            held.explain(diagnose(&observed, failure, arrived))
-        });
+        let stream = Stream::new(
+            group.incarnation(),
+            group.pauses().clone(),
+            move |failure, arrived| held.explain(diagnose(&observed, failure, arrived)),
+        );
         let routing = Routing {
             proposer: Proposer::new(group.clone(), now_ms, policy, stages.clone(), tasks),
             stages,

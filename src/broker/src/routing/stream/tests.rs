@@ -16,7 +16,7 @@ const HOLD: Duration = Duration::from_secs(1);
 const DONE: Outcome = Ok(ClientResponse::Done);
 
 fn stream() -> Stream {
-    Stream::new(7, |refusal, _| refusal)
+    Stream::new(7, Arc::default(), |refusal, _| refusal)
 }
 
 fn push(
@@ -191,7 +191,9 @@ async fn a_connection_gets_half_of_the_window_for_large_outcomes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_that_cannot_arrive_in_time_is_refused_unsent() {
-    let stream = Stream::new(7, |busy, _| Failure::NoQuorum(format!("diagnosed: {busy}")));
+    let stream = Stream::new(7, Arc::default(), |busy, _| {
+        Failure::NoQuorum(format!("diagnosed: {busy}"))
+    });
     let [_first, mut second] = [4 << 20; 2].map(|bytes| send_from(&stream, 1, bytes));
     let _light = send_from(&stream, 2, 100);
     open(&stream);
