@@ -539,8 +539,6 @@ fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
         // The log store also limits each request to about 1 MiB.
         max_payload_entries: 300,
         api_channel_size: Some(1024),
-        // Short steps, so that replication resumes soon after a node returns.
-        backoff: Some("50ms 100ms 150ms ...500ms".into()),
         install_snapshot_timeout: 10_000,
         ..Config::default()
     };

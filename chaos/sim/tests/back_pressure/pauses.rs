@@ -35,3 +35,28 @@ fn a_burst_after_a_pause_of_the_leader_is_no_overload() {
     let burst = paced(&mut group, LEADER, 320, 0, |_| send(16 << 10));
     group.join(&burst).assert_acknowledged_within(2500);
 }
+
+#[test]
+fn a_follower_that_returns_catches_up_without_a_break() {
+    let mut group = start_with(wide_zones(2), "");
+    let (leader, follower) = (group.machine(LEADER), group.machine(FOLLOWER));
+    let link = (group.address(LEADER).ip(), group.address(FOLLOWER).ip());
+    group.network().cut(leader, follower);
+    group.network().reset(leader, follower);
+    paced(&mut group, LEADER, 500, 20, |_| send(8 << 10));
+    group.run_for(6000);
+    let bytes = Arc::new(AtomicUsize::new(0));
+    let counter = bytes.clone();
+    group.network().tap(move |written| {
+        if (written.from, written.to) == link {
+            counter.fetch_add(written.bytes.len(), Ordering::Relaxed);
+        }
+    });
+    group.network().restore(leader, follower);
+    let totals = (0..300).map(|_| {
+        group.run_for(10);
+        bytes.load(Ordering::Relaxed)
+    });
+    let totals: Vec<_> = totals.skip_while(|total| *total == 0).take(20).collect();
+    assert!(totals.last() > Some(&(2 << 20)), "{totals:?}");
+}

@@ -7,7 +7,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use openraft::base::BoxFuture as RaftFuture;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendError, ConflictHint, SnapshotResponse, StreamAppendError};
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote as _};
@@ -30,6 +30,10 @@ use crate::storage::entry::{
     raft_log_id,
 };
 use crate::types::{BoxError, NodeId, NodeName, Peer, UNKNOWN_CANDIDATE};
+
+/// The pause after a failed request grows by this step, up to the maximum.
+const BACKOFF_STEP: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Factory for openraft's RPC clients. All clients for one peer share that peer's link.
 pub(crate) struct Network {
@@ -301,6 +305,22 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let answers: BoxStream<'s, _> = Box::pin(answers);
             Ok(answers)
         })
+    }
+
+    /// Grows only while requests fail on one connection. A stream waits for its connection anyway,
+    /// and a long pause would delay a follower that has returned.
+    fn backoff(&self) -> Option<Backoff> {
+        let (links, target) = (self.links.clone(), self.target);
+        let (mut known, mut pause) = (None, Duration::ZERO);
+        Some(Backoff::new(std::iter::repeat_with(move || {
+            let connection = links.get(target).and_then(|link| link.connected_at());
+            pause = match connection.is_some() && connection == known {
+                true => BACKOFF_MAX.min(pause + BACKOFF_STEP),
+                false => BACKOFF_STEP,
+            };
+            known = connection;
+            pause
+        })))
     }
 
     async fn vote(&mut self, request: VoteRequest, _option: RPCOption) -> RpcResult<VoteResponse> {
