@@ -186,11 +186,13 @@ reasons! {
          docs/guides/runbooks.md#fence-the-old-group)";
     other_log_runs(own, group, address) =
         "this group is {own}, and a node of {group} with another log runs at {address}. Both \
-         can acknowledge messages. Stop one group, and keep its data (see \
+         can acknowledge messages. Stop one group, and keep its data. If that node belongs to \
+         another cluster, remove its address with --dismiss (see \
          docs/guides/runbooks.md#fence-the-old-group)";
     fencing_rejected(address, own) =
         "the old member at {address} runs, and rejects the fencing calls of {own}. Stop it, or \
-         check clusterSecretFile and its peerWhitelist (see \
+         check clusterSecretFile and its peerWhitelist. If that node belongs to another cluster, \
+         remove its address with --dismiss (see \
          docs/guides/runbooks.md#fence-the-old-group)";
     fence_list_unreadable(detail) =
         "the file fence-list cannot be read: {detail}. Repair it (see \

@@ -38,6 +38,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_node_that_may_belong_to_another_cluster_can_be_dismissed() {
+        for found in [OldMember::OtherLog("g".into()), OldMember::Rejects] {
+            let mut fencing = Fencing::default();
+            fencing.found.insert("a:1".into(), found);
+            let text = &conflicts("g", &fencing)[0].text;
+            assert!(text.contains("--dismiss"), "{text}");
+        }
+    }
+
+    #[test]
     fn only_a_running_old_member_degrades_the_group() {
         for (found, was_met, counts) in [
             (OldMember::Earlier("old".into()), true, (1, 1)),
