@@ -7,6 +7,7 @@ import contextlib
 import socket
 import struct
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ from ops.keepalived import roles, states, with_values
 SIZES = {"keepalived.conf": 3, "haproxy-keepalived.conf": 2}
 # A standby that misses the advertisements takes the address within this time.
 TAKEOVER_SECONDS = 4
+PROBE_DELAYS = [-2, 0.3, 0.7, 3]
 VRRP = 112
 ROUTER_ID = 109
 PROBES = """frontend probes
@@ -73,7 +75,13 @@ class Router(Host):
         run("cp", ROOT / "conf/keepalived-restart.conf", drop_in)
         self.run("systemctl daemon-reload")
         (self.folder / "probes.cfg").write_text(PROBES)
-        self.shell(f"haproxy -D -f '{self.folder}/probes.cfg'")
+        self.start_probes()
+
+    def start_probes(self):
+        self.shell(f"cd '{self.folder}'; haproxy -D -p probes.pid -f probes.cfg")
+
+    def stop_probes(self):
+        self.shell(f"kill $(cat '{self.folder}/probes.pid')")
 
     def output(self):
         return self.run("journalctl --output cat _SYSTEMD_UNIT=keepalived.service")
@@ -172,6 +180,27 @@ def test_a_killed_keepalived_restarts_and_leaves_no_address_behind(routers):
     holder.systemctl("kill --signal KILL")
     wait_for(lambda: len(states(holder)) > seen)
     check_move(routers, holder)
+
+
+def test_all_machines_start_together(routers):
+    """The probes begin to succeed during the first run of the scripts, or before or after it."""
+
+    def boot(router, delay):
+        steps = [lambda: router.systemctl("start --no-block"), router.start_probes]
+        first, second = steps if delay > 0 else reversed(steps)
+        first()
+        time.sleep(abs(delay))
+        second()
+
+    for delay in PROBE_DELAYS:
+        print(f"the probes succeed {delay} s after the start")
+        in_parallel(lambda router: router.systemctl("stop"), routers)
+        in_parallel(Router.stop_probes, routers)
+        in_parallel(partial(boot, delay=delay), routers)
+        holder, *others = roles(routers)
+        holder.stop_probes()
+        assert roles(others)
+        holder.start_probes()
 
 
 def test_the_own_address_is_the_second_and_appears_late(routers):
