@@ -18,6 +18,8 @@ use crate::member::NODES;
 /// The time after a fault from which the sends count, and the shortest time for which they count.
 const SETTLED_MS: u64 = 10_000;
 const COUNTED_MS: u64 = 6000;
+/// The time without a leader after a resignation.
+const ELECTION_MS: u64 = 1000;
 /// A lossy link stalls for the first of these times in each period of the second. Only the small
 /// packets of other connections pass meanwhile.
 const STALLED_MS: (u64, u64) = (200, 700);
@@ -70,7 +72,7 @@ impl World {
                 // The link needs this time for the entries that were appended before the first expiry.
                 self.impair(&[(leader, first)], SETTLED_MS)?;
                 let counted = self.hold(&[(leader, first)], 2 * COUNTED_MS)?;
-                self.check_capacity_passes(counted, 30)?;
+                self.check_capacity_passes(counted, 0, 30)?;
                 let status = self.status(leader)?;
                 require(
                     status.health.state != State::Healthy,
@@ -166,14 +168,18 @@ impl World {
         let is_set = self.ask(self.clients.clone().prefer(leader))?;
         require(is_set, SERVES, "the preferred leader was not set")?;
         let before = self.counts.get("leader_changes");
-        let counted = self.hold(&all_paths().collect::<Vec<_>>(), counted_ms)?;
+        let paths: Vec<_> = all_paths().collect();
+        self.impair(&paths, SETTLED_MS)?;
+        let (from_ms, settled) = (self.now_ms(), self.counts.get("leader_changes"));
+        self.impair(&paths, counted_ms + DEADLINE_MS)?;
         let changes = self.counts.get("leader_changes") - before;
         require(
             changes < NODES as u64,
             EQUALLY_SLOW,
             format!("{changes} elections"),
         )?;
-        self.check_capacity_passes(counted, 60)
+        let late_changes = self.counts.get("leader_changes") - settled;
+        self.check_capacity_passes(from_ms..from_ms + counted_ms, late_changes, 60)
     }
 
     fn move_apart(&mut self) -> Verdict {
@@ -218,23 +224,29 @@ impl World {
     }
 
     /// Checks that `percent` of a bad link's rate passes, and half of that in every six seconds.
-    fn check_capacity_passes(&self, counted: Range<u64>, percent: usize) -> Verdict {
+    /// No send can pass during the `elections`, so their time does not count for the whole period.
+    fn check_capacity_passes(
+        &self,
+        counted: Range<u64>,
+        elections: u64,
+        percent: usize,
+    ) -> Verdict {
         let sent = self.clients.sent.borrow();
         let (stalled_ms, period_ms) = STALLED_MS;
         let open_ms = period_ms - if self.plan.is_lossy { stalled_ms } else { 0 };
         let capacity = self.narrow_bytes_per_ms() * open_ms as usize / period_ms as usize;
-        let check = |period: Range<u64>, percent: usize| {
+        let check = |period: Range<u64>, idle_ms: u64, percent: usize| {
             let passed = sent
                 .iter()
                 .filter(|sent| is_acknowledged(sent) && period.contains(&sent.begun_ms));
             let bytes: usize = passed.map(|sent| sent.bytes).sum();
-            let rate = bytes / (period.end - period.start) as usize;
+            let rate = bytes / (period.end - period.start - idle_ms) as usize;
             let evidence = format!("{rate} of {capacity} kB/s have passed in {period:?} ms");
             require(100 * rate >= percent * capacity, SHEDDING, evidence)
         };
-        check(counted.clone(), percent)?;
+        check(counted.clone(), elections * ELECTION_MS, percent)?;
         for from_ms in (counted.start..=counted.end - COUNTED_MS).step_by(1000) {
-            check(from_ms..from_ms + COUNTED_MS, percent / 2)?;
+            check(from_ms..from_ms + COUNTED_MS, 0, percent / 2)?;
         }
         let sends = sent.iter().filter(|sent| counted.contains(&sent.begun_ms));
         check_share(SHEDDING, sends, 90, |sent| {
