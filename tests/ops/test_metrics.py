@@ -30,8 +30,10 @@ QUERIES += [re.sub(r" (==|<|>=?) [\d.]+$", "", rule["expr"]) for rule in RULES]
 NEEDS_OTHER_ROLE = re.compile("quorumlog_(witness|remote|group_address)_|quorumlog-address")
 # test_alerts.py checks the metrics that need a certificate, a loss, a backlog or differing files.
 # clients/test_consumers.py checks conflicting filters. `group_left` compares two broker groups.
+# `check_lost_nodes` causes refused writes. `fitting_` needs a disk that is too small.
 NEEDS_FAULT = re.compile(
-    r"quorumlog_(tls_|deleted_unread_|log_held|setting_|filter_)|group_left max by \(cluster, topic"
+    r"quorumlog_(tls_|deleted_unread_|log_held|setting_|filter_|fitting_|writes_refused_\w+ offset)"
+    r"|group_left max by \(cluster, topic"
 )
 # clients/test_changes.py runs the scheduled backup, and checks its metric.
 NEEDS_BACKUP = re.compile("quorumlog_last_backup_")
@@ -158,6 +160,9 @@ def check_lost_nodes(gives, first, second):
         gives(f'ALERTS{{alertname="Quorumlog{name}"}}')
     lag = f'quorumlog_replica_lag_seconds{{replica="{first.name}"}}'
     gives(f"{lag} > 0.5 and quorumlog_replica_lag_bytes > 1000")
+    # The rule for refused writes needs 75 s of samples, which is longer than one wait.
+    for seconds in [40, 75]:
+        gives(f"quorumlog_writes_refused_total offset {seconds}s")
     second.kill()
     for name in ["NoLeader", "WritesRefused", "SendsFailing"]:
         gives(f'ALERTS{{alertname="Quorumlog{name}"}}')
