@@ -24,7 +24,7 @@ from ops.keepalived import roles, states, with_values
 SIZES = {"keepalived.conf": 3, "haproxy-keepalived.conf": 2}
 # A standby that misses the advertisements takes the address within this time.
 TAKEOVER_SECONDS = 4
-PROBE_DELAYS = [-2, 0.3, 0.7, 3]
+PROBE_DELAYS = [-2, 0.3, 5]
 VRRP = 112
 ROUTER_ID = 109
 PROBES = """frontend probes
@@ -82,6 +82,12 @@ class Router(Host):
 
     def stop_probes(self):
         self.shell(f"kill $(cat '{self.folder}/probes.pid')")
+
+    def slow_down_first_run(self):
+        """Lets the script own_address take 3.5 s, until its first run has ended."""
+        wrapper = Path(self.root, "usr/local/sbin/ss")
+        wrapper.write_text('#!/bin/sh\nsleep 3.5; rm -f "$0"; exec /usr/bin/ss "$@"\n')
+        wrapper.chmod(0o755)
 
     def output(self):
         return self.run("journalctl --output cat _SYSTEMD_UNIT=keepalived.service")
@@ -183,9 +189,10 @@ def test_a_killed_keepalived_restarts_and_leaves_no_address_behind(routers):
 
 
 def test_all_machines_start_together(routers):
-    """The probes begin to succeed during the first run of the scripts, or before or after it."""
+    """The probes begin to succeed during a slow first run of the scripts, or before or after it."""
 
     def boot(router, delay):
+        router.slow_down_first_run()
         steps = [lambda: router.systemctl("start --no-block"), router.start_probes]
         first, second = steps if delay > 0 else reversed(steps)
         first()
