@@ -77,7 +77,7 @@ pub async fn heartbeat(to: &Connection, group: &str, (kind, model, retries): Kin
 }
 
 /// Sends a heartbeat, and pulls a queue at its end without a commit.
-async fn pull_once(to: &Connection, group: &str, kind: Kind, queue: i32) {
+pub async fn pull_once(to: &Connection, group: &str, kind: Kind, queue: i32) {
     heartbeat(to, group, kind).await;
     let end = to.max_offset("t", queue).await.unwrap();
     to.pull(&Pull::new(group, "t", queue, end)).await.unwrap();

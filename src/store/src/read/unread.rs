@@ -231,17 +231,10 @@ impl Store {
         Ok(names)
     }
 
-    /// Returns the topics from which no trim has deleted a message.
-    pub fn untrimmed_topics(&self) -> BTreeSet<String> {
-        let is_untrimmed = |name: &String| {
-            let state = self.shared.read();
-            let topic = state.topics.by_name(name);
-            topic.is_some_and(|topic| !is_trimmed(topic))
-        };
-        self.topic_names()
-            .into_iter()
-            .filter(is_untrimmed)
-            .collect()
+    /// Returns whether a trim has deleted a message of `topic`.
+    pub fn is_topic_trimmed(&self, topic: &str) -> bool {
+        let state = self.shared.read();
+        state.topics.by_name(topic).is_some_and(is_trimmed)
     }
 
     /// Returns whether a group has an offset in any queue of `topic`.
@@ -447,7 +440,20 @@ impl Store {
         disposable: &GroupPatterns,
     ) -> Vec<(String, String)> {
         let mut all = Vec::new();
+        // The standings of ten thousand groups are too slow for a question about each topic.
+        let has_retries = topics.iter().any(|topic| retry_owner(topic).is_some());
         self.visit_groups(|state, group| {
+            let offsets = state
+                .metadata
+                .offsets
+                .get(&group.name)
+                .into_iter()
+                .flatten();
+            let consumed = offsets.map(|(topic, _)| topic.as_str());
+            let mut named = consumed.chain(group.kept_topics());
+            if !has_retries && !named.any(|topic| topics.contains(topic)) {
+                return;
+            }
             for (topic, standing) in state.standings(group, disposable) {
                 if standing.holds() && topics.contains(&*topic.name) {
                     all.push((group.name.clone(), topic.name.to_string()));

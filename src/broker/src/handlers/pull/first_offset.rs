@@ -54,8 +54,6 @@ pub(super) fn store(node: &Pulls, request: &Request, pull: &PullRequest) {
     };
     let offset = match stored {
         Some(_) => Some(min),
-        // A pull consumer whose group has never committed may keep its offsets elsewhere.
-        None if !members.is_push && !store.has_offsets(group, topic) => None,
         None if !(0..=end).contains(&pull.offset) => None,
         None => {
             let queried = offsets::queried(node, group, topic, queue);
@@ -72,7 +70,10 @@ pub(super) fn store(node: &Pulls, request: &Request, pull: &PullRequest) {
             offset,
             pulled_after: Some(pulled_after),
         };
-        node.offsets.commit_first(commit, request.caller);
+        match members.is_push || store.has_offsets(group, topic) {
+            true => node.offsets.commit_first(commit, request.caller),
+            false => node.tentative_starts.note(commit, request.caller),
+        }
     }
 }
 

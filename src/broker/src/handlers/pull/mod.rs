@@ -13,6 +13,7 @@ mod read_replica;
 mod reconnections;
 pub(super) mod rules;
 mod state;
+mod tentative_starts;
 
 pub(crate) use self::state::Pulls;
 use crate::routing::endpoint::Endpoint;

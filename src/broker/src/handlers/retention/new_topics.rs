@@ -10,9 +10,8 @@
 //! 2. The topic's first message is due for deletion. That follows from the stored state alone, so it
 //!    covers a restart. No message expires until that question is closed.
 //!
-//! A name server may not remember a stopped broker group, so both questions can miss it. Until the
-//! topic's first trim, the leader therefore asks again when the listed broker groups change. A later
-//! question would give the readers of a newly added broker group the history of every old topic.
+//! A name server may not remember a stopped broker group, so both questions can miss it. A leader
+//! therefore also asks about every topic after its start, and when the listed broker groups change.
 //!
 //! A reader starts at the first message. Its position elsewhere does not show where it would start
 //! here, and a later start could skip messages.
@@ -91,7 +90,7 @@ async fn watch_groups(node: &Proposing<Retention>) {
     let mut open = 0;
     loop {
         sleep(GROUPS_INTERVAL + PAUSE_PER_OPEN_QUESTION * std::mem::take(&mut open)).await;
-        let Ok(topics) = node.blocking(Store::untrimmed_topics).await else {
+        let Ok(topics) = node.blocking(Store::topic_names).await else {
             continue;
         };
         node.questions.lock().retain_answers(&topics);
@@ -183,9 +182,14 @@ async fn missing_offsets(
     };
     let waits = !is_complete && holds(UNKNOWN_READERS);
     let mut hindrance = waits.then(|| Hindrance::UnknownReaders(topic.into()));
+    let is_old = node.store.is_topic_trimmed(topic);
     let mut writes = Vec::new();
     for name in readers {
         consume_budget().await;
+        // A group that has left out a queue for so long has chosen its queues.
+        if is_old && node.store.has_offsets(&name, topic) {
+            continue;
+        }
         let is_missing = |queue: &i32| node.store.consumer_offset(&name, topic, *queue).is_none();
         let queues: Vec<_> = (0..count as i32).filter(is_missing).collect();
         if queues.is_empty() || node.is_group_deleted_within(&name, DELETION_TIME) {

@@ -69,8 +69,9 @@ impl Questions {
         asked.map_or(!groups.is_empty(), |asked| asked != groups)
     }
 
-    /// Drops the answers about all topics but the given ones.
-    pub(super) fn retain_answers(&mut self, topics: &BTreeSet<String>) {
-        self.answered.retain(|topic, _| topics.contains(topic));
+    /// Drops the answers about all but the given topics, which are sorted.
+    pub(super) fn retain_answers(&mut self, topics: &[String]) {
+        self.answered
+            .retain(|topic, _| topics.binary_search(topic).is_ok());
     }
 }

@@ -4,7 +4,9 @@ use quorumlog_protocol::codes::request;
 
 use super::fixture::{NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;
-use crate::messaging::unread::{EXPIRED, stored, turn_over, update_group, warnings};
+use crate::messaging::unread::{
+    EXPIRED, LITE_PULL, pull_once, stored, turn_over, update_group, warnings,
+};
 use crate::security::fixture::TIMEOUT;
 
 /// Waits, and keeps the connections from being closed as idle.
@@ -115,13 +117,18 @@ async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_
 #[apply(simulated)]
 #[ignore = "is a long simulation"]
 async fn a_broker_group_that_no_name_server_remembers_names_its_readers_when_it_returns() {
-    for meanwhile in ["nothing", "a restart"] {
+    for meanwhile in ["nothing", "a restart", "a trim", "a trim and a restart"] {
         let mut site = start(1, &[]).await;
         site.create_group("stopped", json!({})).await;
         stop_without_trace(&mut site).await;
         call_ok(&site.new, put_topic(TOPIC)).await;
         sleep(Duration::from_secs(3)).await;
-        if meanwhile == "a restart" {
+        let first = i64::from(meanwhile.starts_with("a trim"));
+        if first > 0 {
+            put(&site.new, &Message::new(TOPIC, 0, "trimmed", "body")).await;
+            turn_over(&site.new).await;
+        }
+        if meanwhile.ends_with("a restart") {
             let new = &mut site.groups.get_mut()[1];
             new.kill(0);
             done(new.start(0));
@@ -136,9 +143,27 @@ async fn a_broker_group_that_no_name_server_remembers_names_its_readers_when_it_
         put(&site.new, &Message::new(TOPIC, 0, "key", "body")).await;
         turn_over(&site.new).await;
         let retained = min_offset(&site.new, TOPIC, 0).await;
-        assert_eq!(retained, Ok(0), "after {meanwhile}");
-        assert_eq!(stored(&site.new, "stopped", 0).await, Some(0));
+        assert_eq!(retained, Ok(first), "after {meanwhile}");
+        assert_eq!(stored(&site.new, "stopped", 0).await, Some(first));
     }
+}
+
+#[apply(simulated)]
+async fn a_pull_consumer_that_commits_only_in_another_broker_group_holds_from_its_pull_on() {
+    let site = start(1, &[("accessMessageInMemoryMaxRatio", "0")]).await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    site.send(NEW).await;
+    sleep(Duration::from_secs(3)).await;
+    for group in ["commits", "never-commits"] {
+        pull_once(&site.new, group, LITE_PULL, 0).await;
+    }
+    site.send(NEW).await;
+    // A long poll lasts for 20 s.
+    sleep(Duration::from_secs(20)).await;
+    site.create_group("commits", json!({})).await;
+    sleep(Duration::from_secs(15)).await;
+    assert_eq!(stored(&site.new, "commits", 0).await, Some(1));
+    assert_eq!(stored(&site.new, "never-commits", 0).await, None);
 }
 
 #[apply(simulated)]
