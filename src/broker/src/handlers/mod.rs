@@ -153,7 +153,7 @@ pub(crate) fn start(
         Observers {
             admitted: |node, request| {
                 clients::membership::identify(&node.clients, request);
-                pull::first_offset::drop_echo(&node.pull, request);
+                pull::first_offset::before_first_commit(&node.pull, request);
                 pull::read::commit_offset(&node.pull, request);
                 pull::lost_pulls::observe(&node.pull, request);
             },

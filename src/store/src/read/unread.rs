@@ -231,12 +231,6 @@ impl Store {
         Ok(names)
     }
 
-    /// Returns whether a trim has deleted a message of `topic`.
-    pub fn is_topic_trimmed(&self, topic: &str) -> bool {
-        let state = self.shared.read();
-        state.topics.by_name(topic).is_some_and(is_trimmed)
-    }
-
     /// Returns whether a group has an offset in any queue of `topic`.
     pub fn has_offsets(&self, group: &str, topic: &str) -> bool {
         let state = self.shared.read();

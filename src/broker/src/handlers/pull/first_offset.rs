@@ -7,7 +7,7 @@ use quorumlog_api::{ClientRequest, CommitOffsetRequest, PullRequest};
 use quorumlog_protocol::names::{is_retry_topic, is_system_group};
 use quorumlog_store::Command;
 
-use super::{Pulls, offsets};
+use super::{Pulls, offsets, tentative_starts};
 use crate::handlers::clients::registry::Clustering;
 use crate::routing::request::Request;
 
@@ -72,24 +72,29 @@ pub(super) fn store(node: &Pulls, request: &Request, pull: &PullRequest) {
         };
         match members.is_push || store.has_offsets(group, topic) {
             true => node.offsets.commit_first(commit, request.caller),
-            false => node.tentative_starts.note(commit, request.caller),
+            false => tentative_starts::note(node, commit, request.caller),
         }
     }
 }
 
-/// Empties a one-way commit that shows no progress, if it would make its group a reader.
+/// Prepares a commit that would make its group a reader: stores the starts of the group's pulls, or
+/// empties a one-way commit that shows no progress.
 ///
 /// A Java pull consumer sends the response to its offset query back every 5 s, even if the
 /// application never commits. Such a group would hold the log for ever.
-pub(crate) fn drop_echo(node: &Pulls, request: &mut Request) {
-    if let (ClientRequest::CommitOffset(commit), true) = (&mut request.body, request.is_one_way)
+pub(crate) fn before_first_commit(node: &Pulls, request: &mut Request) {
+    if let ClientRequest::CommitOffset(commit) = &mut request.body
+        && commit.pulled_after.is_none()
         && !node.store.has_offsets(&commit.group, &commit.topic)
         && !is_retry_topic(&commit.topic)
+        && let Some(offset) = commit.offset.as_mut().filter(|offset| **offset >= 0)
     {
         let bounds = node.store.queue_bounds(&commit.topic, commit.queue);
-        let (min, _) = bounds.unwrap_or((0, 0));
-        if let Some(offset) = commit.offset.as_mut().filter(|offset| **offset <= min) {
+        if request.is_one_way && *offset <= bounds.map_or(0, |(min, _)| min) {
             *offset = -1;
+        } else {
+            let reader = (&*commit.topic, &*commit.group);
+            tentative_starts::confirm(&node.retention, &node.offsets, reader, Some(commit.queue));
         }
     }
 }

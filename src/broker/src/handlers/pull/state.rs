@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use super::offset_commits::PullOffsets;
 use super::reconnections::Reconnections;
-use super::tentative_starts::TentativeStarts;
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
 use crate::handlers::naming::Naming;
@@ -17,7 +16,6 @@ pub(crate) struct Pulls {
     pub(super) naming: Arc<Naming>,
     pub(super) retention: Arc<Retention>,
     pub(super) offsets: Arc<PullOffsets>,
-    pub(super) tentative_starts: Arc<TentativeStarts>,
     pub(super) reconnections: Reconnections,
 }
 
@@ -30,10 +28,8 @@ impl Pulls {
         naming: Arc<Naming>,
         retention: Arc<Retention>,
     ) -> Self {
-        let offsets = PullOffsets::new(context.routing.clone());
         Pulls {
-            tentative_starts: TentativeStarts::new(naming.clone(), offsets.clone()),
-            offsets,
+            offsets: PullOffsets::new(context.routing.clone()),
             reconnections: Reconnections::new(),
             context,
             clients,

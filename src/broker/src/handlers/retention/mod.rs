@@ -14,6 +14,7 @@ pub(super) mod protection;
 mod questions;
 mod recount;
 mod skipped;
+pub(super) mod starts;
 mod state;
 mod streaks;
 

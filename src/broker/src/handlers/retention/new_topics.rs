@@ -10,8 +10,9 @@
 //! 2. The topic's first message is due for deletion. That follows from the stored state alone, so it
 //!    covers a restart. No message expires until that question is closed.
 //!
-//! A name server may not remember a stopped broker group, so both questions can miss it. A leader
-//! therefore also asks about every topic after its start, and when the listed broker groups change.
+//! Both questions can miss a later reader, or a stopped broker group that no name server remembers.
+//! An answer therefore expires, and so does one that predates an outage or a change of the listed
+//! broker groups. The leader then asks again.
 //!
 //! A reader starts at the first message. Its position elsewhere does not show where it would start
 //! here, and a later start could skip messages.
@@ -22,6 +23,7 @@ use futures_util::future::join;
 use quorumlog_api::Failure;
 use quorumlog_client::status::UNKNOWN_READERS;
 use quorumlog_protocol::names::{group_of, is_system_topic};
+use quorumlog_protocol::permission::PERM_WRITE;
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use quorumlog_store::{Command, Store, TopicConfig};
@@ -38,15 +40,17 @@ use crate::handlers::naming::Inquiry;
 use crate::handlers::pending::delivery::{self, PIPELINE};
 use crate::routing::write::Write;
 
-/// The pause between two searches for broker groups that have returned.
+/// The longest pause between two searches for outdated answers.
 const GROUPS_INTERVAL: Duration = Duration::from_secs(60);
+/// An answer expires after half of the retention time, or after this time.
+const ANSWER_LIFETIME_MAX: Duration = Duration::from_hours(1);
 /// Each question that has stayed open prolongs that pause by this time. It bounds the requests while
 /// a broker group is lost.
 const PAUSE_PER_OPEN_QUESTION: Duration = Duration::from_millis(100);
 /// A consumer group that was deleted here within this time may still await its deletion elsewhere.
 const DELETION_TIME: Duration = Duration::from_secs(60);
 
-/// Asks for the readers of new topics, and asks the broker groups that return. Never returns.
+/// Asks for the readers of new topics, and repeats the outdated questions. Never returns.
 pub(super) async fn watch(node: Proposing<Retention>) {
     // The replay after a start creates the old topics again.
     _ = node
@@ -87,28 +91,47 @@ async fn watch_topics(node: &Proposing<Retention>) {
 }
 
 async fn watch_groups(node: &Proposing<Retention>) {
-    let mut open = 0;
+    let (mut returned, mut next) = (Instant::now(), Instant::now());
     loop {
-        sleep(GROUPS_INTERVAL + PAUSE_PER_OPEN_QUESTION * std::mem::take(&mut open)).await;
-        let Ok(topics) = node.blocking(Store::topic_names).await else {
-            continue;
-        };
-        node.questions.lock().retain_answers(&topics);
-        let mut inquiry = Inquiry::default();
-        for topic in topics {
-            consume_budget().await;
-            if !is_shared(&topic) || !node.routing.accepts(WriteKind::Reclaim) {
-                continue;
-            }
-            let groups = inquiry.groups(&node.naming).await;
-            let is_outdated = node.questions.lock().is_outdated(&topic, &groups);
-            let is_writable = |topic: TopicConfig| topic.write_queues > 0;
-            if is_outdated && node.store.topic(&topic).is_some_and(is_writable) {
-                let asked = ask(node, Some(node), &topic, &mut inquiry).await;
-                open += u32::from(!matches!(asked, Ok(None)));
-            }
+        sleep(INTERVAL).await;
+        let now = Instant::now();
+        if node.routing.leadership().is_certainly_lost() {
+            node.questions.lock().retain_answers(&[]);
+            (returned, next) = (now, now);
+        } else if now >= next {
+            let open = ask_again(node).await;
+            // A running consumer that finds this group after its outage would start at the end.
+            let pause = ((now - returned) / 4).min(GROUPS_INTERVAL);
+            next = Instant::now() + pause + PAUSE_PER_OPEN_QUESTION * open;
         }
     }
+}
+
+/// Repeats the questions whose answers are outdated. Returns the number that stay open.
+async fn ask_again(node: &Proposing<Retention>) -> u32 {
+    let Ok(topics) = node.blocking(Store::topic_names).await else {
+        return 0;
+    };
+    node.questions.lock().retain_answers(&topics);
+    let retained = Duration::from_hours(node.live().retention.hours.into());
+    let lifetime = (retained / 2).clamp(GROUPS_INTERVAL, ANSWER_LIFETIME_MAX);
+    let (mut inquiry, mut open) = (Inquiry::default(), 0);
+    for topic in topics {
+        consume_budget().await;
+        if !is_shared(&topic) || !node.routing.accepts(WriteKind::Reclaim) {
+            continue;
+        }
+        let groups = inquiry.groups(&node.naming).await;
+        let is_outdated = node.questions.lock().is_outdated(&topic, &groups, lifetime);
+        let is_writable = |topic: TopicConfig| {
+            topic.write_queues > 0 && topic.perm & node.live().permission & PERM_WRITE != 0
+        };
+        if is_outdated && node.store.topic(&topic).is_some_and(is_writable) {
+            let asked = ask(node, Some(node), &topic, &mut inquiry).await;
+            open += u32::from(!matches!(asked, Ok(None)));
+        }
+    }
+    open
 }
 
 /// Asks for the readers of the topics whose first message is before `end`. Returns the reason for
@@ -159,7 +182,7 @@ async fn ask(
     }
     if hindrance.is_none() {
         let groups = inquiry.groups(&node.naming).await;
-        node.questions.lock().close(topic, groups);
+        node.questions.lock().close(topic, groups, Instant::now());
     }
     Ok(hindrance)
 }
@@ -182,12 +205,14 @@ async fn missing_offsets(
     };
     let waits = !is_complete && holds(UNKNOWN_READERS);
     let mut hindrance = waits.then(|| Hindrance::UnknownReaders(topic.into()));
-    let is_old = node.store.is_topic_trimmed(topic);
+    let is_new = node.questions.lock().is_new(topic);
     let mut writes = Vec::new();
     for name in readers {
         consume_budget().await;
-        // A group that has left out a queue for so long has chosen its queues.
-        if is_old && node.store.has_offsets(&name, topic) {
+        // A group with some offsets has chosen its queues, and one with starts will store those.
+        let is_here =
+            || node.store.has_offsets(&name, topic) || node.starts.lock().has(topic, &name);
+        if !is_new && is_here() {
             continue;
         }
         let is_missing = |queue: &i32| node.store.consumer_offset(&name, topic, *queue).is_none();

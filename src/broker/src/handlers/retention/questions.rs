@@ -20,13 +20,17 @@ pub(super) struct Questions {
     due: BTreeSet<String>,
     /// The term in which the segments up to the position were searched for such topics.
     listed: (u64, Position),
-    /// The topics with a closed question, each with the broker groups that were listed then.
-    answered: BTreeMap<String, BrokerGroups>,
+    /// The topics with a closed question, each with the broker groups that were listed at that time.
+    answered: BTreeMap<String, (BrokerGroups, Instant)>,
 }
 
 impl Questions {
     pub(super) fn open_new(&mut self, topic: String, now: Instant) {
         self.new.insert(topic, (now, now));
+    }
+
+    pub(super) fn is_new(&self, topic: &str) -> bool {
+        self.new.contains_key(topic)
     }
 
     /// Returns the new topics whose time has come. The pauses grow with the age of a question.
@@ -55,18 +59,25 @@ impl Questions {
         self.due.clone()
     }
 
-    pub(super) fn close(&mut self, topic: &str, groups: BrokerGroups) {
+    pub(super) fn close(&mut self, topic: &str, groups: BrokerGroups, now: Instant) {
         self.new.remove(topic);
         self.due.remove(topic);
-        self.answered.insert(topic.into(), groups);
+        self.answered.insert(topic.into(), (groups, now));
     }
 
-    /// Returns whether the last question about `topic` has reached other broker groups than `groups`.
-    ///
-    /// A group that has left counts too. It may have stopped before the question about this topic.
-    pub(super) fn is_outdated(&self, topic: &str, groups: &BrokerGroups) -> bool {
-        let asked = self.answered.get(topic);
-        asked.map_or(!groups.is_empty(), |asked| asked != groups)
+    /// Returns whether there are `groups` to ask about `topic`, and the last answer is older than
+    /// `lifetime`, or has come from other broker groups.
+    pub(super) fn is_outdated(
+        &self,
+        topic: &str,
+        groups: &BrokerGroups,
+        lifetime: Duration,
+    ) -> bool {
+        match self.answered.get(topic) {
+            Some((asked, _)) if asked != groups => true,
+            Some((_, at)) if at.elapsed() < lifetime => false,
+            _ => !groups.is_empty(),
+        }
     }
 
     /// Drops the answers about all but the given topics, which are sorted.

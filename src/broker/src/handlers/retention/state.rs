@@ -14,6 +14,7 @@ use super::hindrance::Hindrance;
 use super::limits::VoterLimits;
 use super::questions::Questions;
 use super::skipped::Skipped;
+use super::starts::TentativeStarts;
 use super::streaks::{Key, Streak};
 use crate::handlers::clients::Clients;
 use crate::handlers::context::{Context, impl_feature};
@@ -37,6 +38,7 @@ pub(crate) struct Retention {
     pub(super) streaks: Mutex<BTreeMap<Key, Streak>>,
     pub(super) skipped: Skipped,
     pub(super) questions: Mutex<Questions>,
+    pub(crate) starts: Mutex<TentativeStarts>,
     /// The reason for which this leader's latest round has kept a question open.
     pub(super) unanswered: RwLock<Option<Hindrance>>,
     /// The result of the latest round, if this node leads.
@@ -62,6 +64,7 @@ impl Retention {
             streaks: Mutex::default(),
             skipped: Skipped::default(),
             questions: Mutex::default(),
+            starts: Mutex::default(),
             unanswered: RwLock::default(),
             hindrance: RwLock::default(),
             context,

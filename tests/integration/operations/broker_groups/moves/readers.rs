@@ -136,8 +136,6 @@ async fn a_broker_group_that_no_name_server_remembers_names_its_readers_when_it_
             site.new = Connection::open(new[0].address, TIMEOUT).await.unwrap();
         }
         done(site.groups.get_mut()[0].start(0));
-        sleep(Duration::from_secs(10)).await;
-        assert_eq!(groups_in_new(&site).await, json!([]), "after {meanwhile}");
         wait_minutes(&site, 2).await;
         stop_without_trace(&mut site).await;
         put(&site.new, &Message::new(TOPIC, 0, "key", "body")).await;
@@ -256,4 +254,115 @@ async fn a_lost_broker_group_names_its_readers_when_it_returns() {
         sleep(Duration::from_secs(8)).await;
         assert_eq!(groups_in_new(&site).await, json!(["stopped"]), "{cause}");
     }
+}
+
+/// Returns a site whose new group has trimmed the topic, and has one retained message.
+async fn with_old_topic(nodes: usize) -> Site {
+    let site = start(nodes, &[("accessMessageInMemoryMaxRatio", "0")]).await;
+    call_ok(&site.new, put_topic(TOPIC)).await;
+    put(&site.new, &Message::new(TOPIC, 0, "trimmed", "body")).await;
+    sleep(Duration::from_secs(3)).await;
+    turn_over(&site.new).await;
+    put(&site.new, &Message::new(TOPIC, 0, "history", "body")).await;
+    assert_eq!(min_offset(&site.new, TOPIC, 0).await, Ok(1));
+    site
+}
+
+async fn restart_new(site: &mut Site) {
+    let new = &mut site.groups.get_mut()[1];
+    new.kill(0);
+    done(new.start(0));
+    done(new.wait_in_sync(TIMEOUT).await);
+    site.new = Connection::open(new[0].address, TIMEOUT).await.unwrap();
+}
+
+#[apply(simulated)]
+#[ignore = "is a long simulation"]
+async fn a_later_reader_of_another_group_holds_an_old_topic() {
+    let site = with_old_topic(1).await;
+    site.create_group("g", json!({})).await;
+    wait_minutes(&site, 5).await;
+    let unread = put(&site.new, &Message::new(TOPIC, 0, "unread", "body")).await;
+    wait_minutes(&site, 5).await;
+    turn_over(&site.new).await;
+    let first = min_offset(&site.new, TOPIC, 0).await.unwrap();
+    assert!(first <= unread, "deleted: {}", warnings(&site.new).await);
+}
+
+#[apply(simulated)]
+async fn a_running_pull_consumer_keeps_its_start_when_the_leader_asks() {
+    let mut site = with_old_topic(1).await;
+    restart_new(&mut site).await;
+    pull_once(&site.new, "g", LITE_PULL, 0).await;
+    site.create_group("g", json!({})).await;
+    // The leader asks again when the other broker group leaves the route, and when it returns.
+    stop_without_trace(&mut site).await;
+    sleep(Duration::from_secs(2)).await;
+    done(site.groups.get_mut()[0].start(0));
+    sleep(Duration::from_secs(25)).await;
+    assert_eq!(stored(&site.new, "g", 0).await, Some(2));
+}
+
+#[apply(simulated)]
+#[ignore = "is a long simulation"]
+async fn a_group_keeps_its_choice_of_queues_in_a_young_topic() {
+    let site = start(1, &[]).await;
+    let topic = put_topic(TOPIC).with("readQueueNums", 2);
+    call_ok(&site.new, topic.with("writeQueueNums", 2)).await;
+    wait_minutes(&site, 2).await;
+    site.create_group("g", json!({})).await;
+    update_group(&site.new, "g", json!({})).await;
+    site.send(NEW).await;
+    site.new.commit_offset("g", TOPIC, 0, 1).await.unwrap();
+    put(&site.new, &Message::new(TOPIC, 1, "other", "body")).await;
+    turn_over(&site.new).await;
+    let warnings = warnings(&site.new).await;
+    assert_eq!(stored(&site.new, "g", 1).await, None, "{warnings}");
+}
+
+#[apply(simulated)]
+async fn a_broker_group_that_returns_asks_before_the_consumers_find_it() {
+    let mut site = with_old_topic(1).await;
+    site.create_group("g", json!({})).await;
+    restart_new(&mut site).await;
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(stored(&site.new, "g", 0).await, Some(1));
+}
+
+#[apply(simulated)]
+#[ignore = "is a long simulation"]
+async fn a_read_only_topic_gains_no_reader() {
+    let mut site = with_old_topic(1).await;
+    call_ok(&site.new, put_topic(TOPIC).with("perm", 4)).await;
+    site.create_group("g", json!({})).await;
+    restart_new(&mut site).await;
+    wait_minutes(&site, 2).await;
+    assert_eq!(stored(&site.new, "g", 0).await, None);
+}
+
+#[apply(simulated)]
+async fn a_first_commit_keeps_the_known_starts_of_the_other_queues() {
+    let site = start(1, &[("accessMessageInMemoryMaxRatio", "0")]).await;
+    let topic = put_topic(TOPIC).with("readQueueNums", 2);
+    call_ok(&site.new, topic.with("writeQueueNums", 2)).await;
+    let mut starts = Vec::new();
+    for (group, commits_here) in [("there", false), ("here", true)] {
+        for queue in 0..2 {
+            put(&site.new, &Message::new(TOPIC, queue, group, "body")).await;
+        }
+        sleep(Duration::from_secs(3)).await;
+        for queue in 0..2 {
+            pull_once(&site.new, group, LITE_PULL, queue).await;
+        }
+        let key = format!("{group}-unread");
+        let unread = put(&site.new, &Message::new(TOPIC, 1, &key, "body")).await;
+        site.create_group(group, json!({})).await;
+        if commits_here {
+            let end = put(&site.new, &Message::new(TOPIC, 0, &key, "body")).await + 1;
+            site.new.commit_offset(group, TOPIC, 0, end).await.unwrap();
+        }
+        sleep(Duration::from_secs(15)).await;
+        starts.push(stored(&site.new, group, 1).await.map(|it| it - unread));
+    }
+    assert_eq!(starts, [Some(0); 2], "skipped messages");
 }
