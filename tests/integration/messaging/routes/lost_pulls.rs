@@ -229,6 +229,10 @@ async fn a_consumer_is_woken_only_after_it_has_finished_and_committed_its_messag
     let cluster = start(1, Setup::default()).await;
     let member = Member::new(0);
     member.unfinished.set(1);
+    let producer = cluster.connect_leader().await;
+    for key in 0..110 {
+        put(&producer, &Message::new(TOPIC, 0, &key.to_string(), "body")).await;
+    }
     assert_left_alone(&cluster, &member).await;
 
     let connection = member.reconnect(&cluster, cluster.leader().await).await;
@@ -241,6 +245,21 @@ async fn a_consumer_is_woken_only_after_it_has_finished_and_committed_its_messag
     commit.await.unwrap();
     member.serve(&connection, WOKEN_WITHIN).await;
     assert_eq!(member.resumed_at.get(), Some(3_000));
+}
+
+#[apply(simulated)]
+async fn a_consumer_that_keeps_up_is_woken_while_its_listeners_run() {
+    let cluster = start(1, Setup::default()).await;
+    let (member, node) = (Member::new(0), cluster.followers().await[0]);
+    let first = member.start(&cluster, node).await;
+    for key in 0..8 {
+        put(&first, &Message::new(TOPIC, 0, &key.to_string(), "body")).await;
+    }
+    member.unfinished.set(8);
+    drop(first);
+    let connection = member.reconnect(&cluster, node).await;
+    member.serve(&connection, WOKEN_WITHIN).await;
+    assert_eq!(member.resumed_at.get(), Some(1));
 }
 
 #[apply(simulated)]

@@ -9,7 +9,7 @@
 //!    thus taken its queues over an earlier connection.
 //! 2. The node asks the client for its settings and its queues (`GET_CONSUMER_RUNNING_INFO`). It
 //!    stops if all queues are pulled again, or if a rebalance is not known to be safe. It waits
-//!    while the client has messages that it has not finished, or not committed.
+//!    while a rebalance could repeat many messages.
 //! 3. The node hides the group's members from that connection, and asks the client to rebalance.
 //!    The client commits its offsets and drops its queues.
 //! 4. The node shows the members again, and asks for another rebalance. The client takes its
@@ -282,7 +282,10 @@ impl Consumer {
             let pulled = watch.pulled.as_ref();
             pulled.is_some_and(|pulled| keys_of(info).any(|key| !pulled.contains(&key)))
         });
-        rules::check_pulls(lacks_pull == Some(true), info, |queue| self.stored(queue))
+        rules::check_pulls(lacks_pull == Some(true), info, |queue| {
+            let bounds = self.node.store.queue_bounds(&queue.topic, queue.queue_id);
+            self.stored(queue)..bounds.map_or(0, |(_, end)| end)
+        })
     }
 
     fn stored(&self, queue: &MessageQueue) -> i64 {

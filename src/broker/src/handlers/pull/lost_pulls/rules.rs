@@ -1,6 +1,7 @@
 //! Decides whether a consumer can be forced to rebalance without a loss. Pure functions.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use quorumlog_api::Language;
 use quorumlog_protocol::body::MessageQueue;
@@ -14,9 +15,9 @@ const REPORT_BYTES_MAX: usize = 256 * 1024;
 /// The version that the Go client 2.1.2 reports. Version 2.1.0 takes a timeout of its offset query
 /// for a missing offset, and 2.1.1 reports itself as 2.1.0.
 const GO_VERSION_MIN: [u32; 3] = [2, 1, 1];
-/// The most finished messages that a rebalance may repeat. When the Go client drops its queues, it
-/// commits the offset of the first one and discards the others.
-const UNCOMMITTED_MAX: i64 = 100;
+/// The most messages that a rebalance may repeat. When the Go client drops its queues, it commits the
+/// offset of the first one and discards the others.
+const REPEATED_MAX: i64 = 100;
 
 /// A client's response to `GET_CONSUMER_RUNNING_INFO`: RocketMQ's `ConsumerRunningInfo`.
 #[derive(Debug)]
@@ -25,12 +26,10 @@ pub(super) struct RunningInfo {
     is_concurrent_push: bool,
     /// The numbers of a version such as `v2.1.1`. It is empty for other forms.
     version: Vec<u32>,
-    /// Whether the consumer may hold messages that its listener has not finished.
-    is_busy: bool,
     /// The queues that the consumer holds.
     pub queues: Vec<MessageQueue>,
-    /// The client's own offset in each of these queues.
-    offsets: Vec<i64>,
+    /// The client's own offset in each of these queues, unless it may hold unfinished messages there.
+    offsets: Vec<Option<i64>>,
 }
 
 /// RocketMQ's `ProcessQueueInfo`.
@@ -58,11 +57,9 @@ impl RunningInfo {
                 .split('.')
                 .map_while(|part| part.parse().ok())
                 .collect(),
-            is_busy: rows.iter().any(|(_, row)| row.cached_msg_count != Some(0)),
-            offsets: Vec::from_iter(
-                rows.iter()
-                    .map(|(_, row)| row.commit_offset.unwrap_or(i64::MAX)),
-            ),
+            offsets: Vec::from_iter(rows.iter().map(|(_, row)| {
+                (row.cached_msg_count == Some(0)).then(|| row.commit_offset.unwrap_or(i64::MAX))
+            })),
             queues: rows.into_iter().map(|(queue, _)| queue).collect(),
         })
     }
@@ -77,11 +74,9 @@ pub(super) enum Obstacle {
     /// This node, the leader or the name servers do not respond in time.
     NotServing,
     NoLostPull,
-    /// A rebalance would discard the running listeners, and repeat all later messages. The client
-    /// may also have stopped its pulls on purpose, because it holds too many messages.
+    /// A rebalance would repeat too many messages. The client may also have stopped its pulls on
+    /// purpose, because it holds too many.
     Busy,
-    /// The client has not yet committed the messages that it has finished.
-    Uncommitted,
     /// An orderly consumer would unlock a queue after it has taken the queue again, or run two
     /// listeners on it. Other kinds of consumers were not examined.
     NotConcurrent,
@@ -99,7 +94,7 @@ impl Obstacle {
     pub fn is_temporary(self) -> bool {
         matches!(
             self,
-            Obstacle::NoReport | Obstacle::NotServing | Obstacle::Busy | Obstacle::Uncommitted
+            Obstacle::NoReport | Obstacle::NotServing | Obstacle::Busy
         )
     }
 }
@@ -138,23 +133,27 @@ pub(super) fn check_client(
     require(info.queues.iter().all(is_own), Obstacle::OtherBrokerGroup)
 }
 
-/// Checks that a consumer has lost a pull, and would receive few messages again. `stored` returns
-/// the group's offset in a queue.
+/// Checks that a consumer has lost a pull, and would receive few messages again. `unread` returns
+/// the offsets from the group's offset in a queue to the end of that queue.
 pub(super) fn check_pulls(
     lacks_pull: bool,
     info: &RunningInfo,
-    stored: impl Fn(&MessageQueue) -> i64,
+    unread: impl Fn(&MessageQueue) -> Range<i64>,
 ) -> Result<(), Obstacle> {
     require(lacks_pull, Obstacle::NoLostPull)?;
-    let is_idle = !info.is_busy || sabotage::on(Sabotage::BusyConsumerForced);
-    require(is_idle, Obstacle::Busy)?;
-    let ahead = |(queue, own): (_, &i64)| own.saturating_sub(stored(queue)).max(0);
-    let uncommitted = info.queues.iter().zip(&info.offsets).map(ahead);
-    let is_committed = uncommitted.fold(0, i64::saturating_add) <= UNCOMMITTED_MAX;
-    require(
-        is_committed || sabotage::on(Sabotage::UncommittedForced),
-        Obstacle::Uncommitted,
-    )
+    let repeated = |(queue, own): (_, &Option<i64>)| {
+        let unread = unread(queue);
+        let reached = match own {
+            Some(_) if sabotage::on(Sabotage::UncommittedForced) => 0,
+            None if sabotage::on(Sabotage::BusyConsumerForced) => 0,
+            // The client may have finished any number of messages after an unfinished one.
+            _ => own.unwrap_or(unread.end),
+        };
+        reached.saturating_sub(unread.start).max(0)
+    };
+    let repeated = info.queues.iter().zip(&info.offsets).map(repeated);
+    let is_little = repeated.fold(0, i64::saturating_add) <= REPEATED_MAX;
+    require(is_little, Obstacle::Busy)
 }
 
 /// Checks a consumer group with all of its topics.
@@ -215,21 +214,23 @@ mod tests {
     }
 
     #[test]
-    fn only_a_consumer_that_has_finished_and_committed_its_messages_is_forced() {
-        for (lacks_pull, cached, offset, expected) in [
-            (true, "0", "500", Ok(())),
-            (true, "0", "600", Ok(())),
-            (true, "0", "-1", Ok(())),
-            (true, "0", "601", Err(Uncommitted)),
-            (true, "0", "null", Err(Uncommitted)),
-            (true, "1", "500", Err(Busy)),
-            (true, "null", "500", Err(Busy)),
-            (false, "1", "500", Err(NoLostPull)),
+    fn only_a_consumer_that_would_repeat_few_messages_is_forced() {
+        for (lacks_pull, cached, offset, end, expected) in [
+            (true, "0", "500", 9000, Ok(())),
+            (true, "0", "600", 9000, Ok(())),
+            (true, "0", "-1", 9000, Ok(())),
+            (true, "0", "601", 9000, Err(Busy)),
+            (true, "0", "null", 500, Err(Busy)),
+            (true, "8", "500", 600, Ok(())),
+            (true, "1", "500", 601, Err(Busy)),
+            (true, "null", "500", 601, Err(Busy)),
+            (false, "1", "500", 500, Err(NoLostPull)),
         ] {
             let row = format!(r#""cachedMsgCount":{cached},"commitOffset":{offset}"#);
             let report = REPORT.replace(r#""cachedMsgCount":0"#, &row);
             let info = RunningInfo::parse(report.as_bytes()).unwrap();
-            assert_eq!(check_pulls(lacks_pull, &info, |_| 500), expected, "{row}");
+            let checked = check_pulls(lacks_pull, &info, |_| 500..end);
+            assert_eq!(checked, expected, "{row} {end}");
         }
     }
 
