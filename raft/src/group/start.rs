@@ -529,8 +529,8 @@ fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
         // supervisor.
         enable_elect: !config.is_master_slave() && config.is_sole_voter(),
         // A leader that receives no responses pauses its heartbeats, so that the others can elect a
-        // new leader.
-        quorum_loss_probe_interval: Some(2 * ms(timers.election_max)),
+        // new leader. The pause outlasts a follower's lease, its election timeout and a pre-vote.
+        quorum_loss_probe_interval: Some(ms(2 * timers.election_max + timers.election_min)),
         // Replicate again to a node that lost entries, through a wiped directory or a power loss
         // under `ASYNC_FLUSH`. Otherwise the leader would wait for it forever.
         allow_log_reversion: Some(true),

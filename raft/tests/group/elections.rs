@@ -138,7 +138,7 @@ async fn the_highest_id_wins_soon_if_only_its_links_remain() {
     let cluster = Cluster::new(HUB);
     (1..=HUB).for_each(|node| cluster.cuts.set_uplink(node, uplink));
     let cluster = cluster.start_all().await;
-    for number in 0..20 {
+    for number in 0..40 {
         cluster.acknowledge(&[number]).await;
         cluster.all_have(number + 1).await;
         // This fails if the hub does not lead yet.
@@ -146,17 +146,19 @@ async fn the_highest_id_wins_soon_if_only_its_links_remain() {
         let leader = cluster.leader().await;
         assert_ne!(leader, HUB);
         sleep(Duration::from_secs(1)).await;
-        cluster.cuts.isolate(leader);
+        // A leader that still reaches the hub interrupts it every 1.5 s.
+        let mut limit = Duration::from_secs(3);
+        if number % 2 == 0 {
+            cluster.cuts.isolate(leader);
+            limit /= 2;
+        }
         for one in 1..HUB {
             (1..one).for_each(|other| cluster.cuts.cut_off(one, other));
         }
         let begun = Instant::now();
         cluster.leader_among(&[HUB]).await;
         let took = begun.elapsed();
-        assert!(
-            took < Duration::from_millis(1500),
-            "the election took {took:?}"
-        );
+        assert!(took < limit, "the election took {took:?}");
         cluster.cuts.heal();
         sleep(Duration::from_secs(6)).await;
     }

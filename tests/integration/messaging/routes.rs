@@ -197,7 +197,7 @@ async fn a_leader_reports_a_missing_topic_once_its_lease_is_renewed() {
     let resumed = Instant::now();
     let route = route.await;
     // The lease lapsed 200 ms before the follower resumed. A leader without a lease pauses its
-    // heartbeats for 600 ms. The next heartbeat and the next check of the lease take 50 ms each.
-    assert_elapsed(resumed, 0..=510);
+    // heartbeats for 750 ms. The next heartbeat and the next check of the lease take 50 ms each.
+    assert_elapsed(resumed, 0..=660);
     assert_code(route, 17);
 }

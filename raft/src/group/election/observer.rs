@@ -9,7 +9,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::lost_tail::LostTail;
-use super::rules::{Candidate, Facts, MARKED_FOR, Objection};
+use super::rules::{self, Candidate, Facts, MARKED_FOR, Objection};
 use crate::group::config::RaftConfig;
 use crate::group::leadership::contact::LeaderContact;
 use crate::group::membership::lost_data::LostDataGuard;
@@ -30,7 +30,8 @@ struct Events {
     campaigned: Option<Instant>,
     election: Option<Instant>,
     resigned: Option<Instant>,
-    yielded: Option<Instant>,
+    /// The first pre-vote that this node has abandoned, with its term then.
+    yielded: Option<(Instant, u64)>,
     /// The latest pre-vote that this node has granted to each node.
     supported: BTreeMap<NodeId, Instant>,
 }
@@ -85,7 +86,9 @@ impl Observer {
             .lost_tail
             .take_if(|tail| tail.has_caught_up(ends.durable));
         let since_contact = self.leader_contact.silence();
-        events.yielded.take_if(|at| at.elapsed() > since_contact);
+        events.yielded.take_if(|(at, term)| {
+            rules::may_yield_again(at.elapsed(), since_contact, *term < view.term, lease)
+        });
         let recent = |node| {
             let (at, status) = events.statuses.get(node)?;
             (at.elapsed() <= lease).then_some(*status)
@@ -109,7 +112,7 @@ impl Observer {
             since_campaign: since(events.campaigned),
             since_election: since(events.election),
             since_resignation: since(events.resigned),
-            since_yield: since(events.yielded),
+            since_yield: since(events.yielded.map(|(at, _)| at)),
             since_support: supported.map(|(node, at)| (*node, at.elapsed())).collect(),
         }
     }
@@ -138,9 +141,13 @@ impl Observer {
 
     /// Returns whether this node abandons the pre-vote that it began at `since`.
     pub fn has_yielded(&self, since: Instant) -> bool {
-        let yields = self.facts().yields(since.elapsed());
+        let facts = self.facts();
+        let yields = facts.yields(since.elapsed());
         if yields {
-            self.events.lock().yielded.get_or_insert_with(Instant::now);
+            self.events
+                .lock()
+                .yielded
+                .get_or_insert((Instant::now(), facts.view.term));
         }
         yields
     }

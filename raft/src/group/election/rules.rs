@@ -24,6 +24,8 @@ const PAUSED_LEASES: u32 = 8;
 pub(super) const GIVING_WAY_LEASES: u32 = 16;
 /// The time for which a data voter has the mark of `slow_leader` after it has resigned.
 pub(super) const MARKED_FOR: Duration = Duration::from_secs(30 * 60);
+/// Number of leases for which a node does not yield twice in one term.
+const YIELDED_LEASES: u32 = 16;
 /// Number of leases for which a voter with a more recent log has precedence.
 const AHEAD_LEASES: u32 = 10;
 /// Replaces [`AHEAD_LEASES`] after a truncation, if the voter can dial a majority. With the default
@@ -62,7 +64,7 @@ pub(crate) struct Facts {
     pub since_election: Duration,
     /// The time since this node resigned for lack of progress.
     pub since_resignation: Duration,
-    /// The time since this node first abandoned a pre-vote after its last contact with a leader.
+    /// The time since this node abandoned a pre-vote, until it [may do so again](may_yield_again).
     pub since_yield: Duration,
     /// The time since this node last granted a pre-vote to each node.
     pub since_support: BTreeMap<NodeId, Duration>,
@@ -119,6 +121,19 @@ pub(crate) enum Campaign {
     OnTimeout,
     /// The node campaigns after this delay, unless the facts change.
     After(Duration),
+}
+
+/// Decides whether a node that has yielded `since_yield` ago has a new election before it.
+///
+/// A leader without a majority resumes its heartbeats about every five leases, and leaves time for only one
+/// round between them. Its contact therefore counts only after several of those attempts.
+pub(super) fn may_yield_again(
+    since_yield: Duration,
+    since_contact: Duration,
+    is_later_term: bool,
+    lease: Duration,
+) -> bool {
+    since_contact < since_yield && (is_later_term || since_yield > lease * YIELDED_LEASES)
 }
 
 impl Facts {
