@@ -380,6 +380,30 @@ async fn a_request_that_exceeds_the_window_is_split_and_the_rest_of_a_probe_is_n
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_started_read_of_the_log_completes_while_the_window_is_full() {
+    let mut pair = pair().await;
+    let mut large = request(0, 100 << 10);
+    for index in 1..20 {
+        let mut entry = request(index, 100 << 10).entries.remove(0);
+        entry.position = large.entries.last().unwrap().end();
+        large.entries.push(entry);
+    }
+    let (read, has_read) = tokio::sync::oneshot::channel();
+    let slow = async move {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        _ = read.send(());
+        request(20, 10)
+    };
+    let requests = Box::pin(stream::iter([large]).chain(stream::once(slow)));
+    let mut client = bulk_client(&mut pair).await;
+    let mut answers = client.stream_append(requests, option()).await.unwrap();
+    tokio::select! {
+        answer = answers.next() => panic!("the stream ended first: {answer:?}"),
+        read = has_read => read.unwrap(),
+    }
+}
+
 async fn bulk_client(pair: &mut Pair) -> <Network as RaftNetworkFactory<TypeConfig>>::Network {
     pair.network.new_client(2, &Peer::default()).await
 }

@@ -82,11 +82,48 @@ impl Held {
     }
 }
 
+/// The requests of openraft. It holds its log reader while it prepares one, and its core can wait for
+/// that reader. A started read must therefore complete, even if the request has to wait.
+struct Input<S: Stream> {
+    requests: Peekable<S>,
+    is_reading: bool,
+}
+
+impl<S: Stream + Unpin> Input<S> {
+    /// Returns whether no request is left.
+    fn has_ended(&mut self) -> bool {
+        let peeked = Pin::new(&mut self.requests).peek().now_or_never();
+        self.is_reading = peeked.is_none();
+        matches!(peeked, Some(None))
+    }
+
+    /// Reserves a slot in the append lane, then takes the next request. Unless that `is_wanted`, it
+    /// only completes a started read, and never returns. Cancel safe.
+    async fn take(
+        &mut self,
+        conn: &Conn,
+        is_wanted: bool,
+    ) -> Option<(OwnedPermit<Outgoing>, Option<S::Item>)> {
+        if self.is_reading {
+            Pin::new(&mut self.requests).peek().await;
+            self.is_reading = false;
+        }
+        if !is_wanted {
+            return std::future::pending().await;
+        }
+        let permit = conn.reserve_append().await?;
+        self.is_reading = true;
+        let request = self.requests.next().await;
+        self.is_reading = false;
+        Some((permit, request))
+    }
+}
+
 struct AppendStream<S: Stream> {
     link: Arc<Link>,
     conn: Arc<Conn>,
     id: u64,
-    input: Peekable<S>,
+    input: Input<S>,
     input_ended: bool,
     held: Option<Held>,
     window: Window,
@@ -158,7 +195,10 @@ where
             link,
             conn,
             id,
-            input: input.peekable(),
+            input: Input {
+                requests: input.peekable(),
+                is_reading: false,
+            },
             input_ended: false,
             held: None,
             window: Window::INITIAL,
@@ -183,7 +223,7 @@ where
                 answer = front(&mut self.in_flight), if !self.in_flight.is_empty() => {
                     return Some(self.answered(answer));
                 }
-                request = take(&self.conn, &mut self.input), if takes => {
+                request = self.input.take(&self.conn, takes) => {
                     match request {
                         Some((permit, Some(request))) => {
                             if let Some(answer) = self.taken(permit, request) {
@@ -216,10 +256,6 @@ where
                 }
             }
         }
-    }
-
-    fn is_last_request(&mut self) -> bool {
-        matches!(Pin::new(&mut self.input).peek().now_or_never(), Some(None))
     }
 
     fn has_room(&self) -> bool {
@@ -276,7 +312,7 @@ where
         // With two requests in the window, the link does not idle while the replica stores one.
         let rest = split_off(&mut request, self.window.bytes() / 2);
         // openraft ends a probe at its first response, and would send the rest again.
-        let rest = rest.filter(|_| !self.is_last_request());
+        let rest = rest.filter(|_| !self.input.has_ended());
         self.held = rest.map(|request| Held {
             request,
             until: now,
@@ -416,17 +452,4 @@ async fn due(conn: &Conn, held: &Option<Held>, input_ended: bool) -> Option<Owne
         tokio::time::sleep_until(held.until).await;
     }
     conn.reserve_append().await
-}
-
-/// Reserves a slot in the append lane, then takes the next request. Cancel safe.
-async fn take<S>(
-    conn: &Conn,
-    input: &mut S,
-) -> Option<(OwnedPermit<Outgoing>, Option<AppendEntriesRequest>)>
-where
-    S: Stream<Item = AppendEntriesRequest> + Unpin,
-{
-    let permit = conn.reserve_append().await?;
-    let request = input.next().await;
-    Some((permit, request))
 }
