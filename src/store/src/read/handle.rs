@@ -77,7 +77,8 @@ pub enum ReadOutcome {
 /// The resource without which a read cannot return its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The data is not in memory. Repeat the read with [`Wait::Yes`] on a thread that may block.
+    /// The data is not in memory, or the filter takes long. Repeat the read with [`Wait::Yes`] on a
+    /// thread that may block.
     Disk,
     /// The records need this many bytes, which exceed the read's allowance.
     Bytes(usize),

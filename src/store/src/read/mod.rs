@@ -55,6 +55,9 @@ const AHEAD_MESSAGES_MAX: usize = 1024;
 const AHEAD_READS_MAX: usize = 32;
 /// Number of SQL92 comparisons that cost about as much as reading one message.
 const COMPARISONS_PER_READ: usize = 16;
+/// The most bytes of properties, times comparisons, that a read examines unless it may block. That
+/// takes 3 ms at worst.
+const COMPARED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// A message selected for the result of a read.
 #[derive(Clone, Copy)]
@@ -188,6 +191,7 @@ impl Shared {
         let reads = request.filter.comparisons().div_ceil(COMPARISONS_PER_READ);
         let mut budget = (EXAMINED_BYTES_MAX / reads).max(1);
         let (mut kept, mut count, mut next) = (BytesMut::new(), 0, request.from);
+        let (comparisons, mut compared) = (request.filter.comparisons(), 0);
         'reading: while next < max && budget > 0 {
             let some = Request {
                 from: next,
@@ -212,6 +216,13 @@ impl Shared {
             };
             budget = budget.saturating_sub(records.len());
             for record in message::records(&records).into_iter().flatten() {
+                compared += comparisons * record.properties().0.len();
+                if compared > COMPARED_BYTES_MAX && request.wait == Wait::No {
+                    if next == request.from {
+                        return Ok(Err(Need::Disk));
+                    }
+                    break 'reading;
+                }
                 let verdict = request.filter.by_properties(record.properties());
                 if verdict == Verdict::Stop {
                     break 'reading;

@@ -22,12 +22,16 @@ fn scan(node: &Node, queue: i32, limits: ReadLimits, filter: &Filter) -> (usize,
 }
 
 fn try_read(store: &Store, wait: Wait, allowance: usize) -> Attempt {
+    try_filter(store, &Filter::All, wait, allowance)
+}
+
+fn try_filter(store: &Store, filter: &Filter, wait: Wait, allowance: usize) -> Attempt {
     let request = ReadRequest {
         topic: "orders",
         queue: 0,
         from: 0,
         limits: ALL,
-        filter: &Filter::All,
+        filter,
         store_host: HOST,
         wait,
         allowance,
@@ -162,6 +166,23 @@ fn a_read_by_properties_keeps_its_limits_and_skips_no_match() {
         matches!(none, ReadOutcome::NoneMatched { next: 50..60, .. }),
         "{none:?}"
     );
+}
+
+#[test]
+fn a_long_evaluation_needs_a_thread_that_may_block() {
+    let mut node = node(1 << 30);
+    for _ in 0..30 {
+        stored(node.send(&Message::new("orders", 0, "m").tag(&"a".repeat(29_000))));
+    }
+    let read = |comparisons, wait| {
+        let text = vec!["TAGS CONTAINS 'a'"; comparisons].join(" AND ");
+        let filter = Filter::Sql(Sql::parse(&text).unwrap().into());
+        try_filter(&node.store, &filter, wait, usize::MAX).map(found)
+    };
+    assert!(matches!(read(1, Wait::No), Ok((30, 30))));
+    assert!(matches!(read(16, Wait::No), Ok((4, 4))));
+    assert!(matches!(read(1024, Wait::No), Err(Need::Disk)));
+    assert!(matches!(read(1024, Wait::Yes), Ok((1, 1))));
 }
 
 #[test]
