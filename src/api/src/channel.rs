@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -54,6 +55,9 @@ pub trait ClientChannel: Send + Sync {
 
     /// Resolves when the connection is no longer backlogged, or is closed.
     fn drained(&self) -> BoxFuture<'_, ()>;
+
+    /// Starts no further request of the connection for `time`, if the transport can do that.
+    fn pause(&self, _time: Duration) {}
 
     /// Returns `false` if the client is known to have no transactions in a producer group.
     fn answers_checks(&self, _producer_group: &str) -> bool {

@@ -1,4 +1,7 @@
-//! A token bucket for each owner, which limits its share of the disk and of replication.
+//! Token buckets for each owner, which limit its share of the disk and of replication.
+//!
+//! Sends have one bucket, and all other writes have another. An excess of those is delayed, because
+//! a refused lock or send-back can lose a message.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,42 +15,105 @@ use super::resource::{Exceeded, Gauge};
 
 /// An owner may send this far ahead of its rate.
 const BURST: Duration = Duration::from_secs(1);
+/// The longest pause after a write. The heartbeats of its connection wait too.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The other writes may have this multiple of the rate of sends, because one consumer acknowledges
+/// the messages of many producers.
+const COMMAND_RATE_FACTOR: f64 = 4.0;
+/// Their lowest rate in bytes per second. It has room for about 15,000 acknowledgements.
+const COMMAND_RATE_MIN: f64 = 4.0 * 1024.0 * 1024.0;
 /// The number of owners from which the entries of full buckets are removed.
 const OWNERS_KEPT: usize = 1024;
 
-/// The rate at which each owner may store messages.
+/// The rate at which each owner may write to the log.
 pub struct SendRate {
     gauge: Arc<Gauge>,
+    sends: Buckets,
+    commands: Buckets,
+}
+
+struct Buckets {
+    /// In bytes per second.
+    rate: f64,
+    /// The debt beyond which a write is not counted.
+    debt_max: Duration,
     /// The time at which the bucket of each owner is full again.
     full_at: Mutex<BTreeMap<Owner, Instant>>,
 }
 
-impl SendRate {
-    pub(super) fn new(gauge: Arc<Gauge>) -> SendRate {
-        let full_at = Mutex::default();
-        SendRate { gauge, full_at }
+impl Buckets {
+    fn new(rate: f64, debt_max: Duration) -> Buckets {
+        Buckets {
+            rate,
+            debt_max,
+            full_at: Mutex::default(),
+        }
     }
 
-    /// Counts a write of `bytes()` bytes. A single write may exceed the rate.
+    /// Counts a write, and returns the owner's debt. The error is a debt that was too large before.
+    fn count(&self, owner: Owner, bytes: usize) -> Result<Duration, Duration> {
+        let (now, mut all) = (Instant::now(), self.full_at.lock());
+        let debt = all.get(&owner).map_or(Duration::ZERO, |at| *at - now);
+        if debt > self.debt_max {
+            return Err(debt);
+        }
+        let debt = debt + Duration::from_secs_f64(bytes as f64 / self.rate);
+        if all.insert(owner, now + debt).is_none() && all.len().is_multiple_of(OWNERS_KEPT) {
+            all.retain(|_, at| *at > now);
+        }
+        Ok(debt)
+    }
+}
+
+impl SendRate {
+    pub(super) fn new(gauge: Arc<Gauge>) -> SendRate {
+        let rate = gauge.limit as f64;
+        let commands = (rate * COMMAND_RATE_FACTOR).max(COMMAND_RATE_MIN);
+        SendRate {
+            gauge,
+            sends: Buckets::new(rate, BURST),
+            commands: Buckets::new(commands, BURST + PAUSE_MAX),
+        }
+    }
+
+    /// Counts a send of `bytes()` bytes. A single send may exceed the rate.
     ///
     /// # Errors
     ///
-    /// Fails if the owner's earlier writes have used up its rate.
+    /// Fails if the owner's earlier sends have used up its rate.
     pub fn admit(&self, owner: Owner, bytes: impl FnOnce() -> usize) -> Result<(), Exceeded> {
+        self.admit_to(&self.sends, owner, bytes)
+    }
+
+    /// Counts the copy of a stored message that a small request causes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the owner is further ahead than the longest pause makes up for.
+    pub fn admit_copy(&self, owner: Owner, bytes: impl FnOnce() -> usize) -> Result<(), Exceeded> {
+        self.admit_to(&self.commands, owner, bytes)
+    }
+
+    /// Counts a write other than a send. Returns the time for which the owner's next request waits.
+    pub fn pause_after(&self, owner: Owner, bytes: usize) -> Option<Duration> {
+        if self.gauge.limit == u64::MAX || owner == Owner::Node {
+            return None;
+        }
+        let (Ok(debt) | Err(debt)) = self.commands.count(owner, bytes);
+        Some(debt.checked_sub(BURST)?.min(PAUSE_MAX))
+    }
+
+    fn admit_to(
+        &self,
+        buckets: &Buckets,
+        owner: Owner,
+        bytes: impl FnOnce() -> usize,
+    ) -> Result<(), Exceeded> {
         if self.gauge.limit == u64::MAX {
             return Ok(());
         }
-        let (now, rate) = (Instant::now(), self.gauge.limit as f64);
-        let mut all = self.full_at.lock();
-        let full_at = all.get(&owner).map_or(now, |at| now.max(*at));
-        if full_at - now > BURST {
-            let ahead = (full_at - now).as_secs_f64() * rate;
-            return Err(self.gauge.reject(owner, ahead as u64));
-        }
-        let cost = Duration::from_secs_f64(bytes() as f64 / rate);
-        if all.insert(owner, full_at + cost).is_none() && all.len().is_multiple_of(OWNERS_KEPT) {
-            all.retain(|_, at| *at > now);
-        }
-        Ok(())
+        let ahead = |debt: Duration| (debt.as_secs_f64() * buckets.rate) as u64;
+        let counted = buckets.count(owner, bytes()).map(drop);
+        counted.map_err(|debt| self.gauge.reject(owner, ahead(debt)))
     }
 }

@@ -8,6 +8,7 @@ mod capacity;
 mod fan_out;
 mod grpc;
 mod strangers;
+mod write_rate;
 mod write_stream;
 
 use std::collections::BTreeSet;

@@ -7,7 +7,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use quorumlog_api::{
-    AckStatus, Cause, ClientResponse, Failure, Outcome, REPLY_WITHIN, SendRequest, SendResponse,
+    AckStatus, Cause, ClientRequest, ClientResponse, Failure, Outcome, REPLY_WITHIN, SendRequest,
+    SendResponse,
 };
 use quorumlog_protocol::message::{
     BatchItem, NewRecord, Properties, SYS_FLAG_TRANSACTION_MASK, property, push_property,
@@ -71,7 +72,11 @@ pub(crate) fn admit(
     // An earlier copy of a retry may be committed, and has then been counted.
     if !request.is_retry {
         let rate = &node.routing.limits.send_rate;
-        rate.admit(request.caller.owner(), || messages.body_bytes())?;
+        let (owner, bytes) = (request.caller.owner(), || messages.body_bytes());
+        match request.body {
+            ClientRequest::Send(_) => rate.admit(owner, bytes)?,
+            _ => rate.admit_copy(owner, bytes)?,
+        }
         guards = capacity::admit(&node.pending, request, &messages)?;
         if !ensure.is_empty() {
             guards.push(Box::new(node.charge_creations(request, &ensure)?));

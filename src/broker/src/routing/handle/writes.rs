@@ -141,6 +141,13 @@ impl Routing {
     /// Appends an admitted write to the write stream.
     pub(crate) fn submit(&self, mut request: Request, responder: Box<dyn Responder>) {
         let is_own = request.caller.owner() == Owner::Node;
+        if !matches!(request.body, ClientRequest::Send(_)) {
+            let rate = &self.limits.send_rate;
+            let pause = rate.pause_after(request.caller.owner(), request.wire_bytes);
+            if let Some((channel, time)) = request.channel.as_ref().zip(pause) {
+                channel.pause(time);
+            }
+        }
         // The connections' flow control bounds the small writes of a leader's own clients.
         request.is_counted =
             !is_own && (request.wire_bytes > SMALL_WRITE_BYTES || !self.stream.flows_locally());

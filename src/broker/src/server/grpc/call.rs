@@ -19,7 +19,7 @@ use quorumlog_limits::{SEND_WAIT_MAX, WriteClass};
 use quorumlog_protocol::access::{Secret, signature};
 use quorumlog_protocol::grpc::{Code, Status};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 pub(super) use self::bodies::PlainBodies;
 use super::connection::Connection;
@@ -146,6 +146,10 @@ impl Call {
 
     /// Waits until flow control permits a write that is not a send.
     pub async fn wait_for_command(&self) {
+        let rate = &self.node().routing.limits.send_rate;
+        if let Some(time) = rate.pause_after(self.caller.owner(), 0) {
+            Box::pin(sleep(time)).await;
+        }
         let account = &self.connection.memory.account;
         if !account.may_write(WriteClass::Command, REQUEST_BYTES) {
             account.wait_for_write_memory(WriteClass::Command).await;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -20,6 +21,7 @@ use quorumlog_protocol::codes::response;
 use quorumlog_protocol::frame::{Frame, Reply, encode_request};
 use quorumlog_protocol::header::{FLAG_ONEWAY, Header};
 use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep_until};
 
 use super::dispatch::FrameOrigin;
 use super::{encode, send_back};
@@ -99,6 +101,8 @@ struct SendBuffer {
     write_bytes: [usize; 2],
     writer_waits: bool,
     reader_waits: bool,
+    /// The end of a pause for the client's rate of writes.
+    resumes_at: Option<Instant>,
 }
 
 impl SendBuffer {
@@ -214,6 +218,12 @@ impl Client {
 
     /// Waits until flow control allows reading, or until the connection is closed.
     pub(crate) async fn may_read(&self) {
+        let resumes_at = self.lock().resumes_at;
+        if let Some(time) = resumes_at {
+            // The future is boxed to keep the task of an ordinary connection small.
+            Box::pin(sleep_until(time)).await;
+            self.lock().resumes_at = None;
+        }
         loop {
             {
                 let mut buffer = self.lock();
@@ -229,7 +239,8 @@ impl Client {
 
     /// Returns whether [`Client::may_read`] would wait.
     pub(crate) fn is_paused(&self) -> bool {
-        self.lock().is_full()
+        let buffer = self.lock();
+        buffer.is_full() || buffer.resumes_at.is_some()
     }
 
     /// Returns whether flow control has paused the reader task.
@@ -341,6 +352,10 @@ impl ClientChannel for Client {
 
     fn address(&self) -> SocketAddr {
         self.peer
+    }
+
+    fn pause(&self, time: Duration) {
+        self.lock().resumes_at = Some(Instant::now() + time);
     }
 
     fn is_closed(&self) -> bool {
