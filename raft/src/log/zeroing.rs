@@ -77,7 +77,7 @@ impl Zeroing {
     /// # Errors
     ///
     /// Returns any I/O error except that of a full disk, after which the blocks still read as zeros.
-    pub fn write(file: &dyn LogFile, mut range: Range<u64>) -> io::Result<()> {
+    pub fn write(file: &dyn LogFile, is_direct: bool, mut range: Range<u64>) -> io::Result<()> {
         #[repr(align(4096))]
         struct Block([u8; DIRECT_BLOCK]);
         static ZEROS: Block = Block([0; DIRECT_BLOCK]);
@@ -87,7 +87,11 @@ impl Zeroing {
             range.start -= BLOCK;
         }
         let blocks = vec![&ZEROS.0[..]; ((range.end - range.start) / BLOCK) as usize];
-        match file.write_all_at(&blocks, range.start) {
+        let written = match is_direct {
+            true => file.write_all_at(&blocks, range.start),
+            false => file.write_pages_at(&blocks, range.start),
+        };
+        match written {
             Err(error) if is_full(&error) => Ok(()),
             written => written,
         }

@@ -95,7 +95,7 @@ fn appends_like_the_log(scratch: &Scratch, limit: Duration) -> std::io::Result<M
     synced_writes(&scratch.file, APPEND_BYTES, limit, |batch| {
         zeroing.record(batch);
         let range = zeroing.next_range().filter(|_| is_zeroed);
-        range.map_or(Ok(()), |range| Zeroing::write(&*file, range))
+        range.map_or(Ok(()), |range| Zeroing::write(&*file, false, range))
     })
 }
 

@@ -58,6 +58,15 @@ pub trait LogFile: Send + Sync {
     ///
     /// Returns any other I/O error. The contents of the written range are then undefined.
     fn write_all_at(&self, buffers: &[&[u8]], offset: u64) -> io::Result<()>;
+    /// Like [`LogFile::write_all_at`], but keeps the buffers in separate pages of the cache. A later
+    /// small write then makes only one of them dirty.
+    ///
+    /// # Errors
+    ///
+    /// Returns any I/O error. The contents of the written range are then undefined.
+    fn write_pages_at(&self, pages: &[&[u8]], offset: u64) -> io::Result<()> {
+        self.write_all_at(pages, offset)
+    }
     /// Appends up to `len` bytes from `offset` to `into` and returns their number, which is smaller
     /// than `len` only at the end of the file.
     ///

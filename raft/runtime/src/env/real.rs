@@ -130,6 +130,15 @@ impl LogFile for RealFile {
         Ok(())
     }
 
+    /// Linux sizes a folio by the write that creates it, and charges the process for a whole folio.
+    fn write_pages_at(&self, pages: &[&[u8]], mut offset: u64) -> io::Result<()> {
+        for page in pages {
+            self.write_all_at(&[page], offset)?;
+            offset += page.len() as u64;
+        }
+        Ok(())
+    }
+
     fn read_at(&self, into: &mut BytesMut, len: usize, offset: u64) -> io::Result<usize> {
         let start = into.len();
         into.resize(start + len, 0);

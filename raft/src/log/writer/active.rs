@@ -95,7 +95,8 @@ impl Active {
         let _work = shared.timeline.begin(Work::Zeroing);
         // Buffered zeros stay in the page cache, so an append need not read its last block.
         let direct = self.direct.as_ref();
-        Zeroing::write(&**direct.map_or(&self.file, |direct| &direct.file), range)
+        let file = direct.map_or(&self.file, |direct| &direct.file);
+        Zeroing::write(&**file, direct.is_some(), range)
     }
 
     /// Fails if the file no longer has the segment's name, or was truncated.
