@@ -44,7 +44,7 @@ pub(super) struct Identity {
 impl Identity {
     /// Reads the identity from `file` and from the environment, and keeps it for this process.
     pub fn load(file: Option<PathBuf>) -> Result<(), CliError> {
-        let identity = Identity::read(file, |warning| eprintln!("warning: {warning}"))?;
+        let identity = Identity::read(file, |warning| note!("warning: {warning}"))?;
         IDENTITY.get_or_init(|| identity);
         Ok(())
     }

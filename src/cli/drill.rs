@@ -146,7 +146,7 @@ pub(super) fn run(command: DrillCommand) -> CliResult {
         );
     }
     perform(command).or_else(|error| {
-        // `eprintln!` would panic if the reader of the output was interrupted as well.
+        // `note!` would panic if the reader of the output was interrupted as well.
         let _ = writeln!(std::io::stderr(), "quorumlog: {error}");
         Ok(ExitCode::from(Verdict::Unjudged.exit_code()))
     })

@@ -119,7 +119,7 @@ fn check_unregistered(conf: &BrokerConf) -> Result<(), CliError> {
                 )));
             }
             Ok(_) => {}
-            Err(error) => eprintln!("warning: cannot check that {name} has stopped: {error}"),
+            Err(error) => note!("warning: cannot check that {name} has stopped: {error}"),
         }
     }
     Ok(())

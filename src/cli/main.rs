@@ -5,6 +5,13 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+/// Prints a line to standard error. The text of users and servers in it cannot command a terminal.
+macro_rules! note {
+    ($($format:tt)*) => {
+        eprintln!("{}", $crate::table::printable(&format!($($format)*), &['\n', '\t']))
+    };
+}
+
 mod admin;
 mod args;
 mod bench;
@@ -38,9 +45,9 @@ fn main() -> ExitCode {
     quorumlog_limits::limit_malloc_arenas();
     match quorumlog_runtime::sabotage::warning() {
         Ok(None) => {}
-        Ok(Some(warning)) => eprintln!("quorumlog: {warning}"),
+        Ok(Some(warning)) => note!("quorumlog: {warning}"),
         Err(error) => {
-            eprintln!("quorumlog: {error}");
+            note!("quorumlog: {error}");
             return ExitCode::FAILURE;
         }
     }

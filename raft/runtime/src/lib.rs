@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! env        traits for files, network and clock, with real and simulated implementations
+//! input      the files and lines that a user supplies
 //! tasks      supervised tasks
 //! timing     durations of work and of waits for locks
 //! begin      polling a future before it is spawned, to preserve order
@@ -15,6 +16,7 @@
 mod begin;
 pub mod crc;
 pub mod env;
+pub mod input;
 pub mod sabotage;
 pub mod tasks;
 pub mod timing;

@@ -186,16 +186,17 @@ fn remove(cluster: &Cluster, name: &str, resource: &str, confirm: Confirm) -> Re
 fn import(file: &Path, confirm: Confirm, common: &Common) -> Result<(), CliError> {
     let failed =
         |why: String| CliError::new(format!("{}: {why}. Nothing was imported", file.display()));
-    let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
+    let text =
+        quorumlog_runtime::input::read_text(file).map_err(|error| failed(error.to_string()))?;
     let converted = plain::convert(&text).map_err(|error| failed(error.to_string()))?;
     for warning in &converted.warnings {
-        eprintln!("warning: {warning}");
+        note!("warning: {warning}");
     }
     let accounts = &converted.accounts;
     for Account { name, password, .. } in accounts {
         if let Err(weakness) = password::check_strength(name, password) {
             let fix = format!("Replace it with `quorumlog user update {name} --new-password`");
-            eprintln!("warning: {name}: {weakness}. {fix}");
+            note!("warning: {name}: {weakness}. {fix}");
         }
     }
     let acls = Vec::from_iter(

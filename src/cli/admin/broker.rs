@@ -226,7 +226,7 @@ impl Broker {
     fn last_known<T>(&self, call: &Call<LastKnown<T>>) -> Result<T, CliError> {
         let LastKnown { value, warning } = self.ask(call)?;
         if let Some(warning) = warning {
-            let warn = || eprintln!("warning: {}", self.group.label(&warning));
+            let warn = || note!("warning: {}", self.group.label(&warning));
             self.warned.call_once(warn);
         }
         Ok(value)

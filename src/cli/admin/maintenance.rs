@@ -96,7 +96,7 @@ fn wait(nodes: &Nodes, check: &CheckArgs, name: &str, timeout: Duration) -> CliR
             // The only known address can be the group address, which is now leaving the node.
             Err(error) if error.is_temporary() && started.elapsed() < timeout => {
                 if !std::mem::replace(&mut has_warned, true) {
-                    eprintln!("waiting for the group's report: {error}");
+                    note!("waiting for the group's report: {error}");
                 }
                 std::thread::sleep(POLL_INTERVAL);
                 continue;
@@ -108,7 +108,7 @@ fn wait(nodes: &Nodes, check: &CheckArgs, name: &str, timeout: Duration) -> CliR
             Err(StopError::NoLeader) if started.elapsed() < TRANSFER_TIME.min(timeout) => {}
             Err(why) if started.elapsed() < timeout => {
                 if shown.replace(discriminant(&why)) != Some(discriminant(&why)) {
-                    eprintln!("waiting for {}: {why}", node.label);
+                    note!("waiting for {}: {why}", node.label);
                 }
             }
             verdict => {

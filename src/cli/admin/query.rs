@@ -69,7 +69,7 @@ pub(crate) fn run(args: &QueryArgs) -> CliResult {
     let (searching, ended) = mpsc::channel::<()>();
     std::thread::spawn(move || {
         if ended.recv_timeout(EXPLAINED_AFTER) == Err(RecvTimeoutError::Timeout) {
-            eprintln!("waiting up to 15 s: only a group with a majority can say \"not stored\"");
+            note!("waiting up to 15 s: only a group with a majority can say \"not stored\"");
         }
     });
     let started = Instant::now();

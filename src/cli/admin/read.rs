@@ -133,7 +133,7 @@ fn read_in_sessions(args: &ReadArgs) -> Result<(), CliError> {
             Err(error) if warning == error.to_string() => {}
             Err(error) => {
                 warning = error.to_string();
-                eprintln!("retrying: {warning}");
+                note!("retrying: {warning}");
             }
         }
         reading.since = args.since.map(|ms| ms.min(started_ms));
@@ -194,9 +194,9 @@ fn print_total(cluster: &Cluster, args: &ReadArgs, printed: u64) -> Result<(), C
                 cluster.ask(|broker| Ok(lag(&broker.progress(group, Some(&args.topic))?)))?;
             let total = cluster.total(lags.iter().map(|(_, lag)| lag).sum());
             let lag = cell(&to_json(&total));
-            eprintln!("{read} read; the lag of group {group} is {lag}");
+            note!("{read} read; the lag of group {group} is {lag}");
         }
-        None => eprintln!("{read} read"),
+        None => note!("{read} read"),
     }
     Ok(())
 }

@@ -312,7 +312,7 @@ fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliErro
     let has_pending = found.iter().any(|(broker, _)| broker.may_have_pending());
     plan["may_have_pending_messages"] = has_pending.into();
     if has_pending {
-        eprintln!(
+        note!(
             "warning: the deletion neither counts nor deletes the delayed messages, timers and open \
              transactions of {name}. They arrive if a topic of that name exists when they are due"
         );

@@ -121,7 +121,7 @@ pub(crate) fn run(args: &VoterArgs) -> CliResult {
             Some(_) => return Err(CliError::new(error.to_string())),
         }
         if let Some(line) = progress.line(&error, nodes.len()) {
-            eprintln!("{line}");
+            note!("{line}");
         }
         std::thread::sleep(RETRY_INTERVAL);
     }

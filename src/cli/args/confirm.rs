@@ -79,8 +79,8 @@ impl Confirm {
 
 /// Prints a question to standard error, and returns the answer. A failed read is an empty answer.
 fn prompt(question: &str) -> String {
-    eprint!("{question}");
-    let line = std::io::stdin().lines().next().and_then(Result::ok);
+    eprint!("{}", crate::table::printable_lines(question));
+    let line = quorumlog_runtime::input::read_line();
     line.unwrap_or_default().trim().to_string()
 }
 

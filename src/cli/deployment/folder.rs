@@ -59,8 +59,8 @@ pub(super) struct Folder {
 
 /// Reads a text. Comments may have another encoding; the parser rejects such a value.
 pub(super) fn read(path: &Path) -> Result<String, FolderError> {
-    let bytes =
-        fs::read(path).map_err(|error| FolderError::Read(path.display().to_string(), error))?;
+    let bytes = quorumlog_runtime::input::read(path)
+        .map_err(|error| FolderError::Read(path.display().to_string(), error))?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

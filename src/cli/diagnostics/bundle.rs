@@ -44,8 +44,8 @@ const PROC_FILES: [&str; 5] = ["version", "loadavg", "meminfo", "diskstats", "pr
 type Part = (String, io::Result<String>);
 
 pub(crate) fn run(args: &BundleArgs) -> CliResult {
-    let text =
-        std::fs::read(&args.config).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let text = quorumlog_runtime::input::read(&args.config)
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     let text = text.map_err(|error| {
         CliError::new(format!(
             "cannot read {}: {error}. Check the path given with -c",

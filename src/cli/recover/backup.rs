@@ -122,7 +122,7 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
         record.advance(file)?;
     }
     for other in &earlier.other_histories {
-        eprintln!(
+        note!(
             "warning: {} belongs to another history, and no rotation of this group deletes it",
             other.display()
         );
@@ -130,12 +130,12 @@ fn take(args: &BackupArgs, from: &Path, to: &Path) -> Result<(), CliError> {
     // The new backup stays, or a clone could stop the backups of its original.
     match earlier.check_length(|dir| dir.display().to_string()) {
         Err(error) if args.keep.is_some() => return Err(error),
-        Err(error) => eprintln!("warning: {error}"),
+        Err(error) => note!("warning: {error}"),
         Ok(()) => {}
     }
     let age = freshness::age(summary.newest_message_ms, Env::real().clock.wall_ms());
     if is_running == Some(false) {
-        eprintln!(
+        note!(
             "warning: the node of {} is stopped, so the backup lacks everything that its group has \
              stored without it. {age}. If the group is running, back up a node that is in sync",
             from.display()

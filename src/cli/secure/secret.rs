@@ -3,7 +3,6 @@
 //! A node presents the first secret of its file and accepts both. The steps are `[old, new]`,
 //! `[new, old]` and `[new]`, so nodes that are one step apart accept each other.
 
-use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
@@ -46,7 +45,7 @@ pub(crate) fn run(args: &SecretArgs) -> CliResult {
         );
         return Ok(ExitCode::SUCCESS);
     }
-    let current = fs::read_to_string(&args.file).map_err(failed)?;
+    let current = quorumlog_runtime::input::read_text(&args.file).map_err(failed)?;
     let (step, text) = next_step(&current, &new).ok_or_else(|| {
         CliError::new(format!(
             "{file} is not at a step of a rotation. Keep only the secret that the nodes present"

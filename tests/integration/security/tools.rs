@@ -130,6 +130,7 @@ async fn the_commands_use_credentials_and_tls() {
             "last enabled Super user",
         ),
         ("root", "user delete shop -y", true, "deleted"),
+        ("root", "acl import /dev/zero -y", false, "than 64 MiB"),
         ("root", "acl import plain_acl.yml", false, "Add --yes"),
         (
             "root",

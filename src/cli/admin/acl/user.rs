@@ -159,7 +159,10 @@ fn put(
 }
 
 fn read_password() -> Result<String, CliError> {
-    let line = std::io::stdin().lines().next().and_then(Result::ok);
-    let empty = || CliError::new("standard input has no password. Write it on the first line");
-    line.filter(|line| !line.is_empty()).ok_or_else(empty)
+    let why = match quorumlog_runtime::input::read_line() {
+        Ok(line) if !line.is_empty() => return Ok(line),
+        Ok(_) => "standard input has no password".to_string(),
+        Err(error) => format!("the password cannot be read: {error}"),
+    };
+    Err(CliError::new(format!("{why}. Write it on the first line")))
 }

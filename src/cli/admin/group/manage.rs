@@ -316,7 +316,7 @@ fn show(cluster: &Cluster, group: &str) -> Result<(), CliError> {
         .flat_map(|(_, topics)| topics.iter().flatten())
         .collect::<BTreeSet<_>>()
     {
-        eprintln!(
+        note!(
             "warning: {}",
             reasons::filters_conflict(format!("{group} ({topic})"))
         );
@@ -557,7 +557,7 @@ fn delete(cluster: &Cluster, group: &str, confirm: Confirm) -> Result<(), CliErr
     require_idle(cluster, group)?;
     let (plan, what) = describe(group, &found);
     if found.iter().any(|(_, held)| held.may_have_pending) {
-        eprintln!(
+        note!(
             "warning: the deletion leaves the retries of {group} that still wait for their delay. A \
              new group of that name receives them"
         );

@@ -28,7 +28,7 @@ impl Protection {
     pub fn warn_of_gaps(&self, group: &str) {
         let list = Vec::from_iter(self.topics().map(String::as_str)).join(",");
         for (topic, brokers) in &self.not_kept {
-            eprintln!(
+            note!(
                 "warning: group {group} is not protected in {}, where a limit can delete its \
                  unread messages of {topic}. Run `quorumlog group update {group} {KEEP_UNREAD}={list}`",
                 brokers.join(", ")
@@ -78,7 +78,7 @@ pub(in crate::admin) fn of_groups(
 
 /// Warns that a group's offset in a dead-letter topic replaces the wait of its letters.
 pub(in crate::admin) fn warn_of_reader(reader: &str, topic: &str) {
-    eprintln!(
+    note!(
         "warning: while group {reader} has an offset in {topic}, retention does not keep the dead \
          letters that it has read. To keep them again, run `quorumlog group delete {reader}`"
     );

@@ -304,6 +304,6 @@ impl Reset<'_> {
     }
 
     fn warn(&self, text: &str) {
-        eprintln!("warning: {}: {text}", self.broker.group.label(self.topic));
+        note!("warning: {}: {text}", self.broker.group.label(self.topic));
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct SendArgs {
 /// Returns the lines of standard input that are not empty.
 pub(super) fn lines() -> impl Iterator<Item = Result<Vec<u8>, CliError>> {
     if stdin().is_terminal() {
-        eprintln!("enter one message per line; press Ctrl-D to finish");
+        note!("enter one message per line; press Ctrl-D to finish");
     }
     let lines = std::iter::from_fn(|| next_line(stdin().lock()).transpose());
     lines.filter(|line| !line.as_ref().is_ok_and(Vec::is_empty))

@@ -85,7 +85,7 @@ impl Outcomes {
 
     /// Prints the totals. Fails if the group still lacks a message.
     fn finish(mut self) -> Result<(), CliError> {
-        eprintln!("{} sent, {} already stored", self.sent, self.present);
+        note!("{} sent, {} already stored", self.sent, self.present);
         if !self.undelivered.is_empty() {
             let why = "these timer or half messages may have been recalled or rolled back. To send \
                        them, repeat the command with --pending";

@@ -70,7 +70,7 @@ impl Drop for Groups<'_> {
             });
             if let Err(error) = deleted {
                 let run = self.run;
-                eprintln!("warning: cannot delete the groups BenchConsumer-{run:x}-*: {error}");
+                note!("warning: cannot delete the groups BenchConsumer-{run:x}-*: {error}");
             }
         }
     }

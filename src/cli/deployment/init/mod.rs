@@ -47,7 +47,7 @@ pub(crate) fn run(args: &InitArgs) -> Result<(), CliError> {
     let created =
         create(args).map_err(|error| CliError::new(format!("cannot create {dir}: {error}")))?;
     for warning in &created.warnings {
-        eprintln!("warning: {warning}");
+        note!("warning: {warning}");
     }
     println!(
         "created {dir}. It contains secrets: keep it private, and back it up. Next, run:\n  {}\n\

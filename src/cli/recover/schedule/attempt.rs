@@ -90,7 +90,7 @@ impl<'a> Attempt<'a> {
             .filter(|dir| !earlier.continued.contains(dir));
         let others: Vec<_> = others.map(|dir| id_of(dir)).collect();
         for id in &others {
-            eprintln!("warning: the backup {id} belongs to another history, and stays");
+            note!("warning: the backup {id} belongs to another history, and stays");
         }
         self.status.set_others(&others)?;
         Ok(earlier)

@@ -123,7 +123,7 @@ impl Restic {
             if has_stale_lock(&errors)
                 && let Err(error) = self.unlock()
             {
-                eprintln!("warning: {error}");
+                note!("warning: {error}");
             }
             // With equal pauses, two schedules would collide again.
             let seconds = 1 + RandomState::new().hash_one(()) % 10;

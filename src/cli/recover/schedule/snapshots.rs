@@ -139,7 +139,7 @@ fn fetch_records(restic: &Restic, cache: &Path, ids: &[String]) -> Result<Vec<Pa
         match dump(restic, &[id], continuity::FILE) {
             Ok(record) => fs::write(dir.join(continuity::FILE), record).map_err(file_error)?,
             // Without its record, the snapshot counts as another history, and stays.
-            Err(error) => eprintln!("warning: {error}"),
+            Err(error) => note!("warning: {error}"),
         }
     }
     Ok(dirs)

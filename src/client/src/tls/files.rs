@@ -52,7 +52,8 @@ impl TlsError {
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|error| TlsError::file(path, error, "Check the path and its owner"))
+    quorumlog_runtime::input::read(path)
+        .map_err(|error| TlsError::file(path, error, "Check the path and its owner"))
 }
 
 pub(super) fn invalid_certificate(path: &Path) -> TlsError {
