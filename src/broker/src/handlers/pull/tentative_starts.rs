@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Notes the start of a pull.
 pub(super) fn note(node: &Pulls, commit: CommitOffsetRequest, caller: Caller) {
-    let mut starts = node.retention.starts.lock();
+    let mut starts = node.retention.tentative_starts();
     starts.add(Start {
         commit,
         caller,
@@ -40,7 +40,7 @@ pub(super) fn confirm(
     (topic, group): (&str, &str),
     committed: Option<i32>,
 ) {
-    let mut starts = node.starts.lock().take(topic, group);
+    let mut starts = node.tentative_starts().take(topic, group);
     // The first commit gives the other queues an offset, which may be later than their starts.
     starts.retain(|start| {
         let queue = start.commit.queue;
@@ -57,7 +57,7 @@ async fn watch(node: Arc<Retention>, naming: Arc<Naming>, offsets: Arc<PullOffse
         sleep(INTERVAL).await;
         let (asked_at, mut inquiry) = (Instant::now(), Inquiry::default());
         let is_alone = inquiry.groups(&naming).await.is_empty();
-        let waiting = node.starts.lock().groups();
+        let waiting = node.tentative_starts().groups();
         for (topic, groups) in waiting {
             let (readers, _) = match is_alone {
                 true => Default::default(),
@@ -69,7 +69,7 @@ async fn watch(node: Arc<Retention>, naming: Arc<Naming>, offsets: Arc<PullOffse
                 }
             }
         }
-        if !node.starts.lock().expire(asked_at) {
+        if !node.tentative_starts().expire(asked_at) {
             return;
         }
     }

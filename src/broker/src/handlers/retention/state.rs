@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use quorumlog_client::status::{DeletionEffect, ProtectionReport};
 use tokio::sync::Notify;
 
@@ -38,7 +38,7 @@ pub(crate) struct Retention {
     pub(super) streaks: Mutex<BTreeMap<Key, Streak>>,
     pub(super) skipped: Skipped,
     pub(super) questions: Mutex<Questions>,
-    pub(crate) starts: Mutex<TentativeStarts>,
+    pub(super) starts: Mutex<TentativeStarts>,
     /// The reason for which this leader's latest round has kept a question open.
     pub(super) unanswered: RwLock<Option<Hindrance>>,
     /// The result of the latest round, if this node leads.
@@ -80,6 +80,10 @@ impl Retention {
             unknown_readers: self.unanswered.read().as_ref().map(Hindrance::to_string),
             ..self.protection.read().clone()
         }
+    }
+
+    pub fn tentative_starts(&self) -> MutexGuard<'_, TentativeStarts> {
+        self.starts.lock()
     }
 
     pub(super) fn term(&self) -> u64 {

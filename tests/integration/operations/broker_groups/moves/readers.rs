@@ -77,10 +77,16 @@ async fn a_topic_that_mqadmin_adds_to_another_group_keeps_its_messages_for_a_sto
 
 #[apply(simulated)]
 async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_trim() {
-    for cause in ["no write queue", "a restart", "a stopped group"] {
-        let mut site = Site::start_with(1, &EXPIRED).await;
-        site.create_topic("").await;
-        site.create_group("stopped", json!({})).await;
+    for cause in [
+        "no write queue",
+        "a restart",
+        "a stopped group",
+        "a later reader",
+    ] {
+        let mut site = start(1, &[]).await;
+        if cause != "a later reader" {
+            site.create_group("stopped", json!({})).await;
+        }
         let [old, new] = site.groups.get_mut();
         if cause == "a stopped group" {
             done(old.stop(0).await);
@@ -107,6 +113,9 @@ async fn a_reader_that_the_creation_of_a_topic_misses_is_found_before_the_first_
                 json_of(&site.new, readers).await["groupList"],
                 json!(["stopped"])
             );
+        }
+        if cause == "a later reader" {
+            site.create_group("stopped", json!({})).await;
         }
         turn_over(&site.new).await;
         let first = min_offset(&site.new, TOPIC, 0).await;

@@ -179,7 +179,8 @@ impl World {
             format!("{changes} elections"),
         )?;
         let late_changes = self.counts.get("leader_changes") - settled;
-        self.check_capacity_passes(from_ms..from_ms + counted_ms, late_changes, 60)
+        let percent = if self.plan.is_lossy { 50 } else { 60 };
+        self.check_capacity_passes(from_ms..from_ms + counted_ms, late_changes, percent)
     }
 
     fn move_apart(&mut self) -> Verdict {
