@@ -63,7 +63,7 @@ async fn become_reader(to: &Connection, group: &str) {
 
 /// A kind of remoting consumer: its type, its model, and whether it subscribes to its retries.
 pub type Kind = (&'static str, &'static str, bool);
-const PUSH: Kind = ("CONSUME_PASSIVELY", "CLUSTERING", true);
+pub const PUSH: Kind = ("CONSUME_PASSIVELY", "CLUSTERING", true);
 pub const LITE_PULL: Kind = ("CONSUME_ACTIVELY", "CLUSTERING", false);
 
 pub async fn heartbeat(to: &Connection, group: &str, (kind, model, retries): Kind) {
@@ -172,6 +172,32 @@ async fn a_first_pull_stores_the_start_of_a_new_group_and_replays_nothing() {
     become_reader(&to, "lite").await;
     pull_once(&to, "lite", LITE_PULL, 1).await;
     assert_eq!(stored(&to, "lite", 1).await, Some(old + 1));
+}
+
+#[apply(simulated)]
+async fn a_first_commit_keeps_the_start_of_a_member_at_another_node() {
+    for kills_leader in [false, true] {
+        let setup = expiring(3).with("accessMessageInMemoryMaxRatio", "0");
+        let mut cluster = setup.start("t", 3).await;
+        let to = cluster.connect_leader().await;
+        let follower = cluster.connect_follower().await;
+        for queue in 0..3 {
+            send(&to, queue, &format!("old-{queue}")).await;
+        }
+        pull_once(&to, "lite", LITE_PULL, 0).await;
+        pull_once(&follower, "lite", LITE_PULL, 1).await;
+        let unread = send(&to, 1, "unread").await;
+        to.commit_offset("lite", "t", 0, 1).await.unwrap();
+        if kills_leader {
+            let leader = cluster.leader().await;
+            cluster.kill(&[leader]);
+        }
+        sleep(Duration::from_secs(8)).await;
+        assert_eq!(stored(&follower, "lite", 1).await, Some(unread));
+        if !kills_leader {
+            assert_eq!(stored(&follower, "lite", 2).await, Some(1), "not pulled");
+        }
+    }
 }
 
 #[apply(simulated)]

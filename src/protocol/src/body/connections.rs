@@ -20,6 +20,8 @@ pub const IS_DISPUTED: &str = "filterDisputed";
 /// An addition to RocketMQ's `GroupList`, if the request has a field of this name: the groups that
 /// hold the unread messages of the topic.
 pub const READERS: &str = "readers";
+/// Accompanies [`READERS`]: by group, the milliseconds since it started at the end of the topic.
+pub const READER_AGES: &str = "readerAges";
 
 /// One connected client.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -25,6 +25,7 @@ use quorumlog_store::{
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
+use super::beginnings::{Beginning, Beginnings};
 use super::disk_reads::{DiskReads, ReadClass};
 use super::headroom::Headroom;
 use super::long_poll::LongPolls;
@@ -80,6 +81,7 @@ pub struct Context {
     /// The time at which disk usage last forced this node to delete messages.
     pub(crate) forced_deletion: RwLock<Option<Instant>>,
     headroom: Mutex<Headroom>,
+    beginnings: Mutex<Beginnings>,
     /// The turns for reading the timestamp that gives a replica's lag.
     pub(crate) lag_reads: Arc<Semaphore>,
     /// The start time of this node, in ms since the Unix epoch.
@@ -101,6 +103,7 @@ impl Context {
             traffic: Arc::default(),
             forced_deletion: RwLock::default(),
             headroom: Mutex::default(),
+            beginnings: Mutex::default(),
             boot_ms,
             started: Instant::now(),
             store: routing.store.clone(),
@@ -193,6 +196,24 @@ impl Context {
         self.disk_reads
             .run_for_node(ReadClass::Background, move || work(&store))
             .await
+    }
+
+    /// Notes whether a group starts at the end of a topic, if it has no offset there yet.
+    pub(crate) fn note_beginning(&self, group: &str, topic: &str, is_at_end: impl Fn() -> bool) {
+        if !self.store.has_offsets(group, topic) {
+            let beginning = is_at_end().then(|| Beginning {
+                at: Instant::now(),
+                position: self.routing.applied_point().position,
+            });
+            self.beginnings.lock().set(topic, group, beginning);
+        }
+    }
+
+    /// Returns how long ago a group started at the end of a topic, if it wants nothing older.
+    pub(crate) fn reader_age(&self, group: &str, topic: &str) -> Option<Duration> {
+        let Beginning { at, position } = self.beginnings.lock().get(topic, group)?;
+        let is_reset = self.store.may_have_replaced_offsets(position, group, topic);
+        (!is_reset && !self.store.keeps_unread(group, topic)).then(|| at.elapsed())
     }
 
     /// Runs one step of a request's query on a thread that consumers, timers and send-backs do not

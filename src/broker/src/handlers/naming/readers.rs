@@ -8,15 +8,16 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use quorumlog_client::{ClientError, ClusterInfo, RawRequest};
 use quorumlog_protocol::body::RouteBroker;
-use quorumlog_protocol::body::connections::READERS;
+use quorumlog_protocol::body::connections::{READER_AGES, READERS};
 use quorumlog_protocol::codes::request;
 use serde_json::Value;
 
 use super::Naming;
 use super::queues::{connector, is_other_group, route};
 
-/// The consumer groups that hold the unread messages of a topic.
-type Readers = BTreeSet<String>;
+/// The consumer groups that hold the unread messages of a topic. A group that is known to want no
+/// older messages has the time of its start, on this node's wall clock.
+type Readers = BTreeMap<String, Option<i64>>;
 
 /// The names of the other broker groups that have a master. Only a master registers its topics.
 pub(crate) type BrokerGroups = Arc<BTreeSet<String>>;
@@ -50,7 +51,10 @@ impl Inquiry {
             if let Some(master) = master.filter(|_| !self.silent_groups.contains(&name))
                 && let Ok(found) = ask(node, &master, topic).await
             {
-                readers.extend(found);
+                for (group, since) in found {
+                    let earliest = readers.entry(group).or_insert(since);
+                    *earliest = since.min(*earliest);
+                }
             } else {
                 self.silent_groups.insert(name);
                 is_complete = false;
@@ -130,8 +134,14 @@ async fn ask(node: &Naming, address: &str, topic: &str) -> Result<Readers, Clien
         .with("topic", topic)
         .with(READERS, true);
     let connection = connector(node).connect(address).await?;
+    let now_ms = node.wall_time_ms();
     let mut body: Value = connection.call(&query).await?.json()?;
-    Ok(serde_json::from_value(body[READERS].take()).unwrap_or_default())
+    let names: Vec<String> = serde_json::from_value(body[READERS].take()).unwrap_or_default();
+    let reader = |name: String| {
+        let age_ms = body[READER_AGES][&name].as_i64();
+        (name, age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)))
+    };
+    Ok(names.into_iter().map(reader).collect())
 }
 
 #[cfg(test)]

@@ -565,6 +565,7 @@ impl<'a> Plan<'a> {
                 .node
                 .charge_offsets(self.request, group, topic, &queues)
                 .map_err(|exceeded| no_room_for_offset(self.request, exceeded))?;
+            self.node.note_beginning(group, topic, || !start_at_first);
             let command = Command::EnsureOffsets {
                 group: group.to_string(),
                 topic: topic.to_string(),

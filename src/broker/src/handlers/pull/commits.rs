@@ -56,7 +56,9 @@ fn commit(
         node.store.apply_locally(command);
         return Ok(ClientResponse::Done.into());
     }
-    let starts = first_offset::other_starts(node, args);
+    let starts_at_end = || first_offset::starts_at_end(node, &args.group);
+    node.note_beginning(&args.group, &args.topic, starts_at_end);
+    let starts = first_offset::other_starts(node, args, request.caller);
     let queues = Vec::from_iter(starts.iter().map(|(queue, _)| *queue).chain([args.queue]));
     let counted = node.charge_offsets(request, &args.group, &args.topic, &queues)?;
     Ok(Prepared::Write(Write {

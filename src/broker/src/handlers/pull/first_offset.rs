@@ -3,12 +3,15 @@
 //! Retention holds a queue from the group's offset on, but a client commits only after it has
 //! consumed something, or after many seconds. Until then, the broker stores the start for it.
 
-use quorumlog_api::{ClientRequest, CommitOffsetRequest, PullRequest};
+use std::time::Duration;
+
+use quorumlog_api::{Caller, ClientRequest, CommitOffsetRequest, PullRequest};
 use quorumlog_protocol::names::{is_retry_topic, is_system_group};
 use quorumlog_store::Command;
 
 use super::{Pulls, offsets, tentative_starts};
 use crate::handlers::clients::registry::Clustering;
+use crate::handlers::retention::starts::PAUSE;
 use crate::routing::request::Request;
 
 /// The ordinals of `CONSUME_FROM_FIRST_OFFSET` and `CONSUME_FROM_TIMESTAMP`.
@@ -60,9 +63,7 @@ pub(super) fn store(node: &Pulls, request: &Request, pull: &PullRequest) {
             start(members, queried, pull.offset, min)
         }
     };
-    // An old state may lack a later offset, which this write would replace.
-    let is_current = || !node.routing.is_detached() && node.routing.verdict().local_reads.is_ok();
-    if offset.is_some() && !node.routing.serves_site() && is_current() {
+    if offset.is_some() && !node.routing.serves_site() && tentative_starts::is_current(node) {
         let commit = CommitOffsetRequest {
             group: group.to_string(),
             topic: topic.to_string(),
@@ -70,9 +71,16 @@ pub(super) fn store(node: &Pulls, request: &Request, pull: &PullRequest) {
             offset,
             pulled_after: Some(pulled_after),
         };
-        match members.is_push || store.has_offsets(group, topic) {
-            true => node.offsets.commit_first(commit, request.caller),
-            false => tentative_starts::note(node, commit, request.caller),
+        // An earlier pull may have left a lower start.
+        let is_noted = !members.is_push
+            && stored.is_none()
+            && tentative_starts::note(node, commit.clone(), request.caller, Duration::ZERO);
+        match (is_noted, members.is_push || store.has_offsets(group, topic)) {
+            (_, false) => {}
+            (false, true) => node.offsets.commit_first(commit, request.caller),
+            (true, true) => {
+                tentative_starts::confirm(&node.retention, &node.offsets, (topic, group), None);
+            }
         }
     }
 }
@@ -101,7 +109,13 @@ pub(crate) fn before_first_commit(node: &Pulls, request: &mut Request) {
 
 /// Returns the starts of the other queues, if `commit` is the first one of pull consumers that
 /// subscribe to its topic. They may stop before they pull those queues again.
-pub(super) fn other_starts(node: &Pulls, commit: &CommitOffsetRequest) -> Vec<(i32, i64)> {
+///
+/// The end of a queue is only a guess, which waits for the starts that other nodes have seen.
+pub(super) fn other_starts(
+    node: &Pulls,
+    commit: &CommitOffsetRequest,
+    caller: Caller,
+) -> Vec<(i32, i64)> {
     let (store, group, topic) = (&node.store, &commit.group, &commit.topic);
     if store.has_offsets(group, topic) || store.consumption(group, topic).is_some() {
         return Vec::new();
@@ -119,10 +133,31 @@ pub(super) fn other_starts(node: &Pulls, commit: &CommitOffsetRequest) -> Vec<(i
     let of_queue = |queue| {
         let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
         let queried = offsets::queried(node, group, topic, queue);
-        Some((queue, start(members, queried, end, min)?))
+        let offset = start(members, queried, end, min)?;
+        let seen = node
+            .retention
+            .tentative_starts()
+            .offset(topic, group, queue);
+        if seen.is_none() && queried.is_none() && offset > min {
+            let guess = CommitOffsetRequest {
+                queue,
+                offset: Some(offset),
+                ..commit.clone()
+            };
+            if tentative_starts::note(node, guess, caller, PAUSE) {
+                return None;
+            }
+        }
+        Some((queue, seen.map_or(offset, |seen| seen.clamp(min, end))))
     };
     let others = (0..count).filter(|queue| *queue != commit.queue);
     others.filter_map(of_queue).collect()
+}
+
+/// Returns whether the connected members of a group start a queue without an offset at its end.
+pub(super) fn starts_at_end(node: &Pulls, group: &str) -> bool {
+    let members = node.clients.registry().clustering_members(group);
+    members.is_some_and(|members| members.consume_from_where < FROM_FIRST)
 }
 
 /// Returns the commands that store `starts` in the queues without an offset. A commit would replace

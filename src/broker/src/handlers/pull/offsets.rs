@@ -12,6 +12,7 @@ use super::Pulls;
 use super::reconnections::{Watch, key_of};
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::context::memory::recent_bytes;
+use crate::handlers::retention::new_topics::first_answers;
 use crate::routing::endpoint::{Endpoint, client};
 use crate::routing::request::Request;
 
@@ -151,7 +152,12 @@ pub(super) fn is_known(node: &Pulls, args: &QueryOffsetRequest) -> bool {
 }
 
 async fn consumer_offset(node: &Pulls, _: &Request, args: &QueryOffsetRequest) -> Outcome {
-    let remark = match local_offset(node, args) {
+    let mut known = local_offset(node, args);
+    if known == KnownOffset::Unknown {
+        first_answers(&node.retention).await;
+        known = local_offset(node, args);
+    }
+    let remark = match known {
         KnownOffset::Offset(offset) => return Ok(offset_response(offset, true)),
         KnownOffset::Unknown => "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first",
         KnownOffset::UnknownNotZero => "Not found, do not set to zero, maybe this group boot first",

@@ -1,5 +1,6 @@
 //! Stores the [`TentativeStarts`](crate::handlers::retention::starts) of a group that has committed.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,20 +9,34 @@ use tokio::time::{Instant, sleep};
 
 use super::Pulls;
 use super::offset_commits::PullOffsets;
+use crate::handlers::context::Context;
 use crate::handlers::naming::{Inquiry, Naming};
 use crate::handlers::retention::Retention;
 use crate::handlers::retention::starts::Start;
 
+/// The pause between two looks at the offsets in this broker group.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two questions to the other broker groups.
-const INTERVAL: Duration = Duration::from_secs(10);
+const QUESTION_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Notes the start of a pull.
-pub(super) fn note(node: &Pulls, commit: CommitOffsetRequest, caller: Caller) {
-    let mut starts = node.retention.tentative_starts();
-    starts.add(Start {
+/// Returns whether this node's state has the latest offsets, which a start must not replace.
+pub(super) fn is_current(node: &Context) -> bool {
+    !node.routing.is_detached() && node.routing.verdict().local_reads.is_ok()
+}
+
+/// Notes a start, which is not stored within `delay`. Returns whether the table has taken it.
+pub(super) fn note(
+    node: &Pulls,
+    commit: CommitOffsetRequest,
+    caller: Caller,
+    delay: Duration,
+) -> bool {
+    let (mut starts, now) = (node.retention.tentative_starts(), Instant::now());
+    let is_noted = starts.add(Start {
         commit,
         caller,
-        pulled_at: Instant::now(),
+        pulled_at: now,
+        due: now + delay,
     });
     if !std::mem::replace(&mut starts.is_watched, true) {
         let watch = watch(
@@ -31,41 +46,69 @@ pub(super) fn note(node: &Pulls, commit: CommitOffsetRequest, caller: Caller) {
         );
         node.routing.tasks.spawn_finite("confirm starts", watch);
     }
+    is_noted
 }
 
 /// Stores the starts of a group in the queues without an offset, except in the queue `committed`.
 pub(super) fn confirm(
     node: &Retention,
     offsets: &Arc<PullOffsets>,
-    (topic, group): (&str, &str),
+    reader @ (topic, group): (&str, &str),
     committed: Option<i32>,
 ) {
-    let mut starts = node.tentative_starts().take(topic, group);
-    // The first commit gives the other queues an offset, which may be later than their starts.
-    starts.retain(|start| {
-        let queue = start.commit.queue;
-        committed != Some(queue) && node.store.consumer_offset(group, topic, queue).is_none()
-    });
-    for start in starts {
-        offsets.commit_first(start.commit, start.caller);
+    // The point is read first, so that apply drops the write after a later reset.
+    let point = node.routing.applied_point();
+    if !is_current(node) {
+        return;
+    }
+    let has_offset = |queue| node.store.consumer_offset(group, topic, queue).is_some();
+    let now = Instant::now();
+    let starts = node.tentative_starts().take_turns(reader, has_offset, now);
+    for mut start in starts {
+        if committed != Some(start.commit.queue) {
+            start.commit.pulled_after = Some(point);
+            offsets.commit_first(start.commit, start.caller);
+        }
     }
 }
 
 /// Looks for commits at other nodes and broker groups, as long as there is a start.
 async fn watch(node: Arc<Retention>, naming: Arc<Naming>, offsets: Arc<PullOffsets>) {
+    tokio::select! {
+        biased;
+        () = ask_other_groups(&node, &naming, &offsets) => {}
+        never = look_here(&node, &offsets) => match never {},
+    }
+}
+
+async fn look_here(node: &Retention, offsets: &Arc<PullOffsets>) -> Infallible {
     loop {
-        sleep(INTERVAL).await;
-        let (asked_at, mut inquiry) = (Instant::now(), Inquiry::default());
-        let is_alone = inquiry.groups(&naming).await.is_empty();
+        sleep(LOOK_INTERVAL).await;
+        if !is_current(node) || node.routing.leadership().is_certainly_lost() {
+            node.tentative_starts().renew(Instant::now());
+        }
         let waiting = node.tentative_starts().groups();
-        for (topic, groups) in waiting {
-            let (readers, _) = match is_alone {
-                true => Default::default(),
-                false => inquiry.readers(&naming, &topic).await,
-            };
+        for (topic, groups) in &waiting {
             for group in groups {
-                if readers.contains(&group) || node.store.has_offsets(&group, &topic) {
-                    confirm(&node, &offsets, (&topic, &group), None);
+                if node.store.has_offsets(group, topic) {
+                    confirm(node, offsets, (topic, group), None);
+                }
+            }
+        }
+    }
+}
+
+/// Returns when no start is left.
+async fn ask_other_groups(node: &Retention, naming: &Naming, offsets: &Arc<PullOffsets>) {
+    loop {
+        sleep(QUESTION_INTERVAL).await;
+        let (asked_at, mut inquiry) = (Instant::now(), Inquiry::default());
+        if !inquiry.groups(naming).await.is_empty() {
+            let waiting = node.tentative_starts().groups();
+            for (topic, groups) in &waiting {
+                let (readers, _) = inquiry.readers(naming, topic).await;
+                for group in groups.iter().filter(|group| readers.contains_key(*group)) {
+                    confirm(node, offsets, (topic, group), None);
                 }
             }
         }

@@ -8,7 +8,7 @@ mod fence;
 mod hindrance;
 mod holders;
 pub(super) mod limits;
-mod new_topics;
+pub(super) mod new_topics;
 pub(super) mod offsets;
 pub(super) mod protection;
 mod questions;

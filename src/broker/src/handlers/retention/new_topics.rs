@@ -11,11 +11,11 @@
 //!    covers a restart. No message expires until that question is closed.
 //!
 //! Both questions can miss a later reader, or a stopped broker group that no name server remembers.
-//! An answer therefore expires, and so does one that predates an outage or a change of the listed
-//! broker groups. The leader then asks again.
+//! An answer therefore expires with time, after an outage, and when the listed broker groups change.
+//! The leader then asks again.
 //!
-//! A reader starts at the first message. Its position elsewhere does not show where it would start
-//! here, and a later start could skip messages.
+//! A reader starts at the first message, because its position elsewhere does not show where it would
+//! start here. Only a reader that is known to have begun at the end starts at the time of that event.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use quorumlog_protocol::names::{group_of, is_system_topic};
 use quorumlog_protocol::permission::PERM_WRITE;
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
-use quorumlog_store::{Command, Store, TopicConfig};
+use quorumlog_store::{Command, Store, StoreError, TopicConfig};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
@@ -36,6 +36,7 @@ use super::offsets::start_at_first;
 use super::questions::INTERVAL;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
+use crate::handlers::context::memory::{is_young, recent_bytes};
 use crate::handlers::naming::Inquiry;
 use crate::handlers::pending::delivery::{self, PIPELINE};
 use crate::routing::write::Write;
@@ -47,6 +48,8 @@ const ANSWER_LIFETIME_MAX: Duration = Duration::from_hours(1);
 /// Each question that has stayed open prolongs that pause by this time. It bounds the requests while
 /// a broker group is lost.
 const PAUSE_PER_OPEN_QUESTION: Duration = Duration::from_millis(100);
+/// The leader has asked by this time after its return. Go clients wait 3 s for an offset query.
+const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// A consumer group that was deleted here within this time may still await its deletion elsewhere.
 const DELETION_TIME: Duration = Duration::from_secs(60);
 
@@ -91,19 +94,30 @@ async fn watch_topics(node: &Proposing<Retention>) {
 }
 
 async fn watch_groups(node: &Proposing<Retention>) {
-    let (mut returned, mut next) = (Instant::now(), Instant::now());
+    let mut next = Instant::now();
     loop {
         sleep(INTERVAL).await;
         let now = Instant::now();
         if node.routing.leadership().is_certainly_lost() {
-            node.questions.lock().retain_answers(&[]);
-            (returned, next) = (now, now);
-        } else if now >= next {
+            node.questions.lock().note_outage();
+            next = now;
+        } else if now >= next && node.routing.group.view().borrow().leader.is_some() {
+            let returned = *node.questions.lock().returned.get_or_insert(now);
             let open = ask_again(node).await;
-            // A running consumer that finds this group after its outage would start at the end.
+            // The other broker groups may return a little later.
             let pause = ((now - returned) / 4).min(GROUPS_INTERVAL);
             next = Instant::now() + pause + PAUSE_PER_OPEN_QUESTION * open;
         }
+    }
+}
+
+/// Waits for the first answers after an outage. A consumer that has read only the other broker groups
+/// meanwhile would otherwise start at the end.
+pub(crate) async fn first_answers(node: &Retention) {
+    let returned = node.questions.lock().returned;
+    let since = returned.map_or(Duration::ZERO, |returned| returned.elapsed());
+    if let Some(rest) = FIRST_ANSWERS_WITHIN.checked_sub(since) {
+        sleep(rest).await;
     }
 }
 
@@ -171,7 +185,7 @@ async fn ask(
     topic: &str,
     inquiry: &mut Inquiry,
 ) -> Result<Option<Hindrance>, Failure> {
-    let (mut writes, mut hindrance) = missing_offsets(node, topic, inquiry).await;
+    let (mut writes, mut hindrance) = missing_offsets(node, topic, inquiry).await?;
     while !writes.is_empty() {
         let Some(leader) = leader else {
             hindrance = Some(Hindrance::UnknownReaders(topic.into()));
@@ -193,10 +207,10 @@ async fn missing_offsets(
     node: &Retention,
     topic: &str,
     inquiry: &mut Inquiry,
-) -> (Vec<Write>, Option<Hindrance>) {
+) -> Result<(Vec<Write>, Option<Hindrance>), Failure> {
     let count = node.store.topic(topic).map_or(0, |it| it.read_queues);
     if count == 0 {
-        return (Vec::new(), None);
+        return Ok((Vec::new(), None));
     }
     let (readers, is_complete) = inquiry.readers(&node.naming, topic).await;
     let holds = |group: &str| {
@@ -207,7 +221,7 @@ async fn missing_offsets(
     let mut hindrance = waits.then(|| Hindrance::UnknownReaders(topic.into()));
     let is_new = node.questions.lock().is_new(topic);
     let mut writes = Vec::new();
-    for name in readers {
+    for (name, since_ms) in readers {
         consume_budget().await;
         // A group with some offsets has chosen its queues, and one with starts will store those.
         let is_here =
@@ -225,11 +239,40 @@ async fn missing_offsets(
                 first: vec![Command::EnsureGroup(group)],
                 // A trim waits for these offsets, so a full disk accepts them.
                 kind: WriteKind::Reclaim,
-                ..start_at_first(&node.store, &name, topic, queues).into()
+                ..start(node, name, topic, queues, since_ms).await?.into()
             }),
             Err(_) if !holds(&name) => {}
             Err(_) => hindrance = Some(Hindrance::MissingReader(name, topic.into())),
         }
     }
-    (writes, hindrance)
+    Ok((writes, hindrance))
+}
+
+/// Returns the command that starts a reader in `queues`, at the time `since_ms` if there is one.
+async fn start(
+    node: &Retention,
+    group: String,
+    topic: &str,
+    queues: Vec<i32>,
+    since_ms: Option<i64>,
+) -> Result<Command, Failure> {
+    let Some(since_ms) = since_ms.filter(|_| !node.store.keeps_unread(&group, topic)) else {
+        return Ok(start_at_first(&node.store, &group, topic, queues));
+    };
+    let (topic, recent) = (topic.to_string(), recent_bytes(&node.config));
+    let found = node.blocking(move |store| -> Result<_, StoreError> {
+        let mut offsets = Vec::new();
+        for queue in queues {
+            let takes_all = is_young(store, &topic, queue, recent);
+            let from_ms = if takes_all { 0 } else { since_ms };
+            offsets.push((queue, store.offset_by_time(&topic, queue, from_ms, false)?));
+        }
+        Ok(Command::ResetOffsets {
+            group,
+            topic,
+            offsets,
+            by_pull: false,
+        })
+    });
+    found.await?.map_err(unreadable)
 }

@@ -22,6 +22,8 @@ pub(super) struct Questions {
     listed: (u64, Position),
     /// The topics with a closed question, each with the broker groups that were listed at that time.
     answered: BTreeMap<String, (BrokerGroups, Instant)>,
+    /// The time at which this node first saw a leader after its start or the latest outage.
+    pub returned: Option<Instant>,
 }
 
 impl Questions {
@@ -78,6 +80,11 @@ impl Questions {
             Some((_, at)) if at.elapsed() < lifetime => false,
             _ => !groups.is_empty(),
         }
+    }
+
+    pub(super) fn note_outage(&mut self) {
+        self.answered.clear();
+        self.returned = None;
     }
 
     /// Drops the answers about all but the given topics, which are sorted.

@@ -2,7 +2,8 @@
 //!
 //! Such a group holds nothing, because it may keep its offsets elsewhere. Its first commit, in any
 //! broker group, refutes that. The starts of its pulls are then stored, so that it neither skips the
-//! messages that it has not finished, nor receives the whole history.
+//! messages that it has not finished, nor receives the whole history. A start remains until its
+//! queue has an offset, so a failed write is repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -13,16 +14,21 @@ use tokio::time::Instant;
 
 /// A start outlasts the long poll of its pull, and the commit that may follow it.
 const LIFETIME: Duration = Duration::from_secs(30);
+/// The time in which a write settles, and in which each node has written its starts after a commit.
+pub(crate) const PAUSE: Duration = Duration::from_secs(3);
 /// The most queues with a start. A further one gets its offset from a later pull or question.
 const STARTS_MAX: usize = 16 * 1024;
 
 /// A topic, a consumer group and a queue.
 type Key = (String, String, i32);
 
+#[derive(Clone)]
 pub(crate) struct Start {
     pub commit: CommitOffsetRequest,
     pub caller: Caller,
     pub pulled_at: Instant,
+    /// No write of this start begins before that time.
+    pub due: Instant,
 }
 
 #[derive(Default)]
@@ -38,25 +44,51 @@ fn queues_of(topic: &str, group: &str) -> RangeInclusive<Key> {
 }
 
 impl TentativeStarts {
-    /// Adds the start of a pull. The lowest start of a queue counts.
-    pub fn add(&mut self, mut start: Start) {
+    /// Adds the start of a pull. The lowest start of a queue counts. Returns whether it fits.
+    pub fn add(&mut self, mut start: Start) -> bool {
         let commit = &mut start.commit;
         let key = (commit.topic.clone(), commit.group.clone(), commit.queue);
         match self.starts.get(&key) {
-            Some(earlier) => commit.offset = commit.offset.min(earlier.commit.offset),
-            None if self.starts.len() >= STARTS_MAX => return,
+            Some(earlier) => {
+                commit.offset = commit.offset.min(earlier.commit.offset);
+                start.due = start.due.max(earlier.due);
+            }
+            None if self.starts.len() >= STARTS_MAX => return false,
             None => {}
         }
         self.starts.insert(key, start);
+        true
     }
 
     pub fn has(&self, topic: &str, group: &str) -> bool {
         self.starts.range(queues_of(topic, group)).next().is_some()
     }
 
-    pub fn take(&mut self, topic: &str, group: &str) -> Vec<Start> {
-        let taken = self.starts.extract_if(queues_of(topic, group), |_, _| true);
-        taken.map(|(_, start)| start).collect()
+    pub fn offset(&self, topic: &str, group: &str, queue: i32) -> Option<i64> {
+        let start = self.starts.get(&(topic.into(), group.into(), queue))?;
+        start.commit.offset
+    }
+
+    /// Drops the starts of the queues that have an offset. Returns the others that are due, and
+    /// postpones them.
+    pub fn take_turns(
+        &mut self,
+        (topic, group): (&str, &str),
+        has_offset: impl Fn(i32) -> bool,
+        now: Instant,
+    ) -> Vec<Start> {
+        let mut turns = Vec::new();
+        let is_done = |(.., queue): &Key, start: &mut Start| {
+            let is_done = has_offset(*queue);
+            if !is_done && start.due <= now {
+                start.due = now + PAUSE;
+                turns.push(start.clone());
+            }
+            is_done
+        };
+        let queues = queues_of(topic, group);
+        self.starts.extract_if(queues, is_done).for_each(drop);
+        turns
     }
 
     /// Returns the groups with a start, by topic.
@@ -66,6 +98,13 @@ impl TentativeStarts {
             all.entry(topic.clone()).or_default().insert(group.clone());
         }
         all
+    }
+
+    /// Restarts the lifetime of all starts, because none can be stored during an outage.
+    pub fn renew(&mut self, now: Instant) {
+        for start in self.starts.values_mut() {
+            start.pulled_at = now;
+        }
     }
 
     /// Drops the starts that were too old at the time of a question. Returns whether one is left.

@@ -5,7 +5,7 @@ use quorumlog_protocol::codes::request;
 use super::fixture::{NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;
 use crate::messaging::unread::{
-    EXPIRED, LITE_PULL, pull_once, stored, turn_over, update_group, warnings,
+    EXPIRED, LITE_PULL, PUSH, pull_once, stored, turn_over, update_group, warnings,
 };
 use crate::security::fixture::TIMEOUT;
 
@@ -266,8 +266,8 @@ async fn a_lost_broker_group_names_its_readers_when_it_returns() {
 }
 
 /// Returns a site whose new group has trimmed the topic, and has one retained message.
-async fn with_old_topic(nodes: usize) -> Site {
-    let site = start(nodes, &[("accessMessageInMemoryMaxRatio", "0")]).await;
+async fn with_old_topic() -> Site {
+    let site = start(1, &[("accessMessageInMemoryMaxRatio", "0")]).await;
     call_ok(&site.new, put_topic(TOPIC)).await;
     put(&site.new, &Message::new(TOPIC, 0, "trimmed", "body")).await;
     sleep(Duration::from_secs(3)).await;
@@ -288,7 +288,7 @@ async fn restart_new(site: &mut Site) {
 #[apply(simulated)]
 #[ignore = "is a long simulation"]
 async fn a_later_reader_of_another_group_holds_an_old_topic() {
-    let site = with_old_topic(1).await;
+    let site = with_old_topic().await;
     site.create_group("g", json!({})).await;
     wait_minutes(&site, 5).await;
     let unread = put(&site.new, &Message::new(TOPIC, 0, "unread", "body")).await;
@@ -300,7 +300,7 @@ async fn a_later_reader_of_another_group_holds_an_old_topic() {
 
 #[apply(simulated)]
 async fn a_running_pull_consumer_keeps_its_start_when_the_leader_asks() {
-    let mut site = with_old_topic(1).await;
+    let mut site = with_old_topic().await;
     restart_new(&mut site).await;
     pull_once(&site.new, "g", LITE_PULL, 0).await;
     site.create_group("g", json!({})).await;
@@ -331,17 +331,49 @@ async fn a_group_keeps_its_choice_of_queues_in_a_young_topic() {
 
 #[apply(simulated)]
 async fn a_broker_group_that_returns_asks_before_the_consumers_find_it() {
-    let mut site = with_old_topic(1).await;
+    let mut site = with_old_topic().await;
     site.create_group("g", json!({})).await;
     restart_new(&mut site).await;
+    let query = Frame::request(request::QUERY_CONSUMER_OFFSET).with("consumerGroup", "g");
+    let start = site
+        .new
+        .request(query.with("topic", TOPIC).with("queueId", 0));
+    assert_eq!(start.await.unwrap().number("offset"), Some(1));
+}
+
+#[apply(simulated)]
+async fn a_new_group_that_could_not_reach_a_broker_group_starts_there_at_its_own_time() {
+    let mut site = with_old_topic().await;
+    sleep(Duration::from_secs(1)).await;
+    for group in ["push", "reset"] {
+        pull_once(&site.old, group, PUSH, 0).await;
+    }
+    for (group, starts_at_first) in [("pop", 0), ("pop-from-first", 1)] {
+        let pop = Frame::pop(group, TOPIC, 1, Duration::from_secs(60));
+        update_group(&site.old, group, json!({})).await;
+        let pop = pop.with("initMode", 1 - starts_at_first);
+        site.old.request(pop).await.unwrap();
+    }
+    let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with("group", "reset");
+    let reset = reset.with("topic", TOPIC).with("timestamp", 0);
+    call_ok(&site.old, reset.with("isForce", true)).await;
+    let unread = put(&site.new, &Message::new(TOPIC, 0, "unread", "body")).await;
+    restart_new(&mut site).await;
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(stored(&site.new, "g", 0).await, Some(1));
+    for (group, start) in [
+        ("push", unread),
+        ("pop", unread),
+        ("pop-from-first", unread - 1),
+        ("reset", unread - 1),
+    ] {
+        assert_eq!(stored(&site.new, group, 0).await, Some(start), "{group}");
+    }
 }
 
 #[apply(simulated)]
 #[ignore = "is a long simulation"]
 async fn a_read_only_topic_gains_no_reader() {
-    let mut site = with_old_topic(1).await;
+    let mut site = with_old_topic().await;
     call_ok(&site.new, put_topic(TOPIC).with("perm", 4)).await;
     site.create_group("g", json!({})).await;
     restart_new(&mut site).await;
