@@ -125,11 +125,11 @@ impl SlowLeader {
 
     /// Performs step 3, and returns whether this node has given way.
     async fn give_way(&self) -> bool {
-        // The statuses take time. This node may have won again after a failed transfer.
         let raft = &self.connectivity.raft;
         let vote = raft
             .with_raft_state(|state| state.vote_ref().leader_id)
             .await;
+        // Another node may have won while the statuses were on their way.
         let view = self.view();
         let (Ok(vote), None) = (vote, other_leader(&view)) else {
             return false;

@@ -11,10 +11,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::pauses::Pauses;
+use super::peer::PeerHealth;
 use super::slowness::{Second, Speed, Trend};
 use crate::log::Log;
 use crate::peer::{Link, Links};
-use crate::thresholds::{BUSY_AFTER, RESPONDS_WITHIN, STARVED_AFTER, SUPPORTED_RATE};
+use crate::thresholds::{BUSY_AFTER, STARVED_AFTER, SUPPORTED_RATE};
 use crate::types::{NodeId, Position, Role, View};
 
 /// The intervals between the samples of a leader, and of other nodes.
@@ -176,9 +177,8 @@ impl Monitor {
         let own_wait = age_of(ends.partition_point(|end| end.position <= stored));
         leading.own.observe(own_wait, elapsed);
         let links = self.links.all();
-        let counts = |link: &Link| {
-            link.has_granted_within(term, RESPONDS_WITHIN) && !link.is_rejecting(term)
-        };
+        let health = |link: &Link| PeerHealth::of(link, &self.log, term, Duration::ZERO);
+        let counts = |link: &Link| health(link).is_measurable();
         let is_measured = |node: &NodeId| links.get(node).is_some_and(|link| counts(link));
         leading.replicas.retain(|node, _| is_measured(node));
         for link in links.values().filter(|link| counts(link)) {

@@ -74,6 +74,12 @@ impl PeerHealth {
         };
         measurements.judge(lease)
     }
+
+    /// Returns whether the peer's delays show its speed. A brief reconnection does not interrupt that
+    /// measurement, because lossy links cause both.
+    pub fn is_measurable(&self) -> bool {
+        self.silence < RESPONDS_WITHIN && !self.rejects
+    }
 }
 
 impl Measurements {
