@@ -71,6 +71,11 @@ fn check_consumers(state: &State, rows: usize) {
         let exists = state.topics.by_name(topic).is_some();
         assert!(exists, "a group refers to the deleted topic {topic}");
     }
+    for (group, topics) in metadata.offsets.iter().take(rows) {
+        let indexed = |topic: &String| state.offset_groups.get(topic)?.get(group);
+        let is_indexed = topics.keys().take(rows).all(|it| indexed(it).is_some());
+        assert!(is_indexed, "the index lacks an offset of {group}");
+    }
     for group in metadata.dead_letters.groups().take(rows) {
         let first = metadata.dead_letters.iter_from(group, 0).next();
         check_retained(state, &dlq_topic(group), 0, first.expect("no set is empty"));

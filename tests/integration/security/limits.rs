@@ -8,6 +8,7 @@ mod capacity;
 mod fan_out;
 mod grpc;
 mod strangers;
+mod work;
 mod write_rate;
 mod write_stream;
 

@@ -26,6 +26,7 @@ use super::sections::{self, Sections, damaged};
 use crate::error::Unsupported;
 use crate::format::command::TopicConfig;
 use crate::state::dedup::{EncodedSlot, Window, WindowBounds, position_of};
+use crate::state::offset_groups::OffsetGroups;
 use crate::state::queue::Queue;
 use crate::state::{State, Topic};
 
@@ -157,6 +158,7 @@ pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
         ..State::default()
     };
     parts.finish()?;
+    state.offset_groups = OffsetGroups::of(&state.metadata.offsets);
     for row in rows {
         let mut topic = Topic::new(row.config.into_owned(), row.incarnation);
         // Fault injection: loses the queue ends, so offsets are reused.

@@ -263,9 +263,7 @@ impl Store {
     /// Returns the groups that have a consumer offset in a topic.
     pub fn groups_in(&self, topic: &str) -> BTreeSet<String> {
         let state = self.shared.read();
-        let groups = state.metadata.offsets.iter();
-        let groups = groups.filter(|(_, topics)| topics.contains_key(topic));
-        groups.map(|(group, _)| group.clone()).collect()
+        state.offset_groups.get(topic).cloned().unwrap_or_default()
     }
 
     /// Calls `look` with the replicated settings. Apply is blocked during the call.

@@ -348,8 +348,7 @@ impl Replay {
     fn rewind(&mut self, group: &str, topic: &str, offsets: &[(i32, i64)]) {
         self.state
             .command(Command::EnsureGroup(SubscriptionGroupConfig::new(group)));
-        let topics = self.state.metadata.offsets.entry(group.into()).or_default();
-        let queues = topics.entry(topic.into()).or_default();
+        let queues = self.state.offsets_mut(group.into(), topic.into());
         for &(queue, offset) in offsets {
             queues
                 .entry(queue)

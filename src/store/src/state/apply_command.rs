@@ -371,10 +371,8 @@ impl State {
         self.metadata.request_modes.remove(name);
         self.topics_version += 1;
         self.changes.topics.add(name.to_string());
-        for group in self.metadata.offsets.values_mut() {
-            group.remove(name);
-        }
-        self.metadata.offsets.retain(|_, topics| !topics.is_empty());
+        let offsets = &mut self.metadata.offsets;
+        self.offset_groups.remove_topic(offsets, name);
         self.metadata.resets.retain(|_, resets| {
             resets.retain(|queue, _| queue.topic != name);
             !resets.is_empty()
@@ -435,7 +433,7 @@ impl State {
             groups.remove(name);
         }
         if with_offsets {
-            metadata.offsets.remove(name);
+            self.offset_groups.remove_group(&mut metadata.offsets, name);
             for retry_topic in self.remove_pops(|group, _| group == name) {
                 self.delete_topic(&retry_topic);
             }
@@ -479,8 +477,7 @@ impl State {
         if popped.get(&group, &topic, queue).is_some() {
             popped.update(&group, &topic, queue, |popped| popped.move_offset(offset));
         }
-        let topics = self.metadata.offsets.entry(group).or_default();
-        topics.entry(topic).or_default().insert(queue, offset);
+        self.offsets_mut(group, topic).insert(queue, offset);
         CommandOutcome::Done
     }
 

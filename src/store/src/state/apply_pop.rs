@@ -167,8 +167,8 @@ impl State {
             return CommandOutcome::NoSuchTopic;
         };
         self.metadata.pop_groups.pop(&group, &topic);
-        let topics = self.metadata.offsets.entry(group).or_default();
-        let known = topics.entry(topic).or_default();
+        let table = &mut self.metadata.offsets;
+        let known = self.offset_groups.entry(table, group, topic);
         for (queue, offset) in offsets {
             let end = queues.get(&queue).map_or(0, |queue| queue.next());
             let known = known.entry(queue).or_insert(offset);
@@ -308,8 +308,7 @@ impl State {
             return;
         };
         let (min, _) = self.pop_bounds(topic, 0);
-        let topics = self.metadata.offsets.entry(group.clone()).or_default();
-        let offsets = topics.entry(topic.to_string()).or_default();
+        let offsets = self.offsets_mut(group.clone(), topic.to_string());
         offsets.entry(0).or_insert(min);
         if let Some(origin) = pop_retry_origin(topic).filter(|_| topic != from.topic) {
             let is_only = self.metadata.popped.get(group, topic, 0).is_none()

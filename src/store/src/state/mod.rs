@@ -12,6 +12,7 @@ pub(super) mod dedup;
 mod deleted_groups;
 pub(super) mod epoch;
 pub(super) mod keys;
+pub(super) mod offset_groups;
 pub(super) mod pending;
 pub mod popped;
 pub(super) mod queue;
@@ -35,6 +36,7 @@ use self::counts::{Kind, Stored};
 use self::dedup::Window;
 use self::deleted_groups::DeletedGroups;
 use self::keys::Keys;
+use self::offset_groups::OffsetGroups;
 use self::pending::transactions::OpenTransactions;
 use self::pending::transactions::endings::{Ending, Endings};
 use self::pending::{PendingBytes, PendingTimers};
@@ -245,6 +247,7 @@ pub(crate) const TOMBSTONES_MAX: usize = 10_000;
 pub(crate) struct State {
     pub topics: Topics,
     pub metadata: Metadata,
+    pub offset_groups: OffsetGroups,
     pub window: Window,
     pub keys: Keys,
     /// The timers in the active segment, sorted by kind and due time.
@@ -286,6 +289,12 @@ impl State {
             let was = std::mem::replace(&mut self.level, now);
             self.audit_change(AuditEvent::Level { was, now });
         }
+    }
+
+    /// Returns a group's offsets in a topic, for the addition of one.
+    pub(crate) fn offsets_mut(&mut self, group: String, topic: String) -> &mut BTreeMap<i32, i64> {
+        let table = &mut self.metadata.offsets;
+        self.offset_groups.entry(table, group, topic)
     }
 
     /// Returns the position after the last applied entry.
