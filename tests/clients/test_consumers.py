@@ -10,7 +10,7 @@ from harness import admin, builds, web
 from harness.groups import BEHIND_HAPROXY, NO_DISK_LIMITS, no_mode, slow_elections
 from harness.network import GROUP_IP, Machine, free_ports, start_relay
 from harness.processes import quorumlog, run
-from harness.waiting import patiently, wait_for
+from harness.waiting import patiently, repeating, wait_for
 
 pytestmark = pytest.mark.usefixtures("rocketmq_jars")
 
@@ -157,6 +157,43 @@ def test_resets_repeat_nothing_behind_a_slow_message(client, groups, out):
     print(f"{repeated} messages were repeated, and {bodies(consumer)['slow']} slow jobs finished")
     assert repeated < 1000 and bodies(consumer)["slow"] == QUEUES
     wait_for(lambda: admin.consumer_offset(node.address, GROUP, TOPIC), len(sends) // QUEUES + 2)
+
+
+def test_a_busy_go_consumer_resumes_after_a_reset(groups, out):
+    """About 660 messages arrive in a second. Go's own timeout would end a pause after 30 s."""
+    port = free_ports().broker
+    address = f"127.0.0.1:{port}"
+    group = groups.prepare(1, mode=no_mode, brokerGroupAddress=address, **NO_DISK_LIMITS)
+    [node] = group.start().roles()
+    start_relay(address, [node.address], out)
+    group.create_topic(TOPIC)
+    builds.prepare("go")
+    command = [builds.BUILD / "go/slow", group.addresses("names"), TOPIC, GROUP, "push", "*"]
+    consumer = Script("go", command, out)
+    wait_for_all(consumer, send(node.address, "old", (f"first-{n}" for n in range(QUEUES))))
+    work = [(admin.SEND, admin.send_fields(TOPIC, queue=n % QUEUES), b"work") for n in range(8)]
+    sent = []
+
+    def send_work():
+        admin.pipeline(node.address, work)
+        sent.extend(work)
+
+    with repeating(send_work, 0.01):
+        time.sleep(22)
+        for _ in range(4):
+            run("ss", "--kill", "--tcp", f"dport = :{port}")
+            reset = time.monotonic()
+            time.sleep(1)
+            marks = send(node.address, "old", (f"{reset}-{n}" for n in range(QUEUES)))
+            wait_for_all(consumer, marks)
+            pause = time.monotonic() - reset
+            print(f"all queues had resumed after {pause:.1f} s")
+            assert pause < 15
+            time.sleep(15 - pause)
+    wait_for(lambda: bodies(consumer)["work"] >= len(sent), True)
+    repeated = bodies(consumer)["work"] - len(sent)
+    print(f"{len(sent)} messages were sent, and {repeated} were repeated")
+    assert repeated < 4 * 1000
 
 
 def test_a_protected_lite_pull_consumer_with_a_rare_tag_stops_no_send(groups, out):

@@ -14,6 +14,7 @@ downgrades count from the fault. The other columns cover the time from 10 s afte
 """
 
 import contextlib
+import math
 import re
 import time
 from collections import Counter, namedtuple
@@ -31,7 +32,7 @@ from harness.ledger import ACKNOWLEDGED, UNKNOWN
 from harness.load import CLIENT_TIMEOUT, Producer, describe, number_of, sending
 from harness.network import CLIENTS, DEFAULT_PORTS, NODES, OTHER_NODES, Loopback
 from harness.processes import quorumlog, run
-from harness.waiting import patiently, repeating
+from harness.waiting import patiently, repeating, wait_for
 from harness.zones import Link, PathFault, Zones
 
 TOPIC = "orders"
@@ -184,7 +185,46 @@ BAD_CABLE = outgoing(full_packet_loss=0.15)
 LOSSY = outgoing(loss=0.01)
 ONE_MB_TO_REPLICA = incoming(mbit=8)
 
-LEADER, REPLICA, ALL = "leader", "replica", "all"
+
+def successor_dies(trial):
+    """Kills the faulty node after the leader has given way to it, and has a good cable again."""
+    paths = [(trial.leader.machine, node.machine) for node in trial.group.others(trial.leader)]
+    [successor] = trial.faulty
+    with trial.zones.impaired(paths, PathFault(full_packet_loss=0.15)):
+        wait_for(lambda: successor.own_report()["role"], "leader")
+    trial.group.wait_for("healthy")
+    trial.before = successor.report()
+    return dead(trial)
+
+
+@contextlib.contextmanager
+def narrow_link_and_pausing_witness(trial):
+    with ONE_MB_TO_REPLICA(trial):
+        # The leader first finds the link slow.
+        time.sleep(6)
+
+        def pause():
+            with trial.group.nodes[-1].paused():
+                time.sleep(2)
+
+        with repeating(pause, 8):
+            yield
+
+
+def burst_after_pause(trial):
+    with trial.leader.paused():
+        time.sleep(2.9)
+    trial.failed_in_burst = trial.send_burst(delay=1, count=320)
+    return contextlib.nullcontext()
+
+
+def only_its_links(trial):
+    paths = permutations([node.machine for node in trial.faulty], 2)
+    return trial.zones.impaired(list(paths), PathFault(loss=1))
+
+
+# `HUB` is the follower with the highest id. It has no fault, and takes all sends.
+LEADER, REPLICA, HUB, ALL = "leader", "replica", "hub", "all"
 
 
 @dataclass
@@ -204,6 +244,10 @@ class Cell:
     is_harmless: bool = False
     # Whether an operator runs `leader transfer` a second after the fault.
     transfers: bool = False
+    # Whether the cell must cause no election, although all links of the leader look bad at times.
+    keeps_leader: bool = False
+    # The longest time from the fault until a new send is acknowledged, in seconds.
+    outage_max: float = math.inf
 
 
 OVERLOAD = dict(rtt_ms=20, share_min=0, capacity=LOSSY_CAPACITY)
@@ -285,6 +329,19 @@ CELLS = [
         intermittent(incoming(mbit=2), 2, 2),
         TWO_MB,
     ),
+    # Faults in which an earlier judgement could outlast its reason.
+    Cell("successor-dies-witness", WITNESS, REPLICA, successor_dies, LIGHT, outage_max=2),
+    Cell(
+        "narrow-replica-pausing-witness",
+        WITNESS,
+        REPLICA,
+        narrow_link_and_pausing_witness,
+        TWO_MB,
+        share_min=0,
+        keeps_leader=True,
+    ),
+    Cell("burst-after-paused-master", SYNC_MASTER, ALL, burst_after_pause, LIGHT),
+    Cell("hub-five-voters", FIVE_VOTERS, HUB, only_its_links, LIGHT, rtt_ms=50, outage_max=3),
 ]
 
 # `seconds` is the time since the fault, and `report` is the group's status.
@@ -310,7 +367,12 @@ class Trial:
         self.zones = zones
         self.disks = disks
         self.leader, *followers = group.roles()
-        self.faulty = {LEADER: [self.leader], REPLICA: followers[:1], ALL: group.nodes}[cell.place]
+        self.faulty = {
+            LEADER: [self.leader],
+            REPLICA: followers[:1],
+            HUB: group.others(followers[-1]),
+            ALL: group.nodes,
+        }[cell.place]
         # The producers and `status` use the data nodes that have no fault of their own.
         nodes = group.nodes if cell.place == ALL else group.others(*self.faulty)
         self.targets = [node for node in nodes if not node.keys.get("witness")]
@@ -324,6 +386,7 @@ class Trial:
         self.results = []
         self.other_results = []
         self.transfer = None
+        self.failed_in_burst = []
 
     def run(self):
         producers = self.cell.load.producers(self.targets)
@@ -339,6 +402,7 @@ class Trial:
                     print(f"leader transfer, until {self.elapsed():.1f} s: {self.transfer}")
                 time.sleep(max(FAULT_SECONDS - self.elapsed(), 0))
         self.results = results_of(producers)
+        print(f"the first new send was acknowledged after {self.outage():.2f} s")
         describe("before the fault", self.sends(-WARM_UP_SECONDS, 0))
         describe("after the fault", self.sends(0, GRACE_SECONDS))
         describe(f"from {GRACE_SECONDS} s after the fault", self.sends())
@@ -353,12 +417,12 @@ class Trial:
         health = report["health"]
         print(f"{self.elapsed():4.1f} s, at {node.name}: {health['state']}: {health['summary']}")
 
-    def send_burst(self):
-        """Starts many sends at once, 5 s after the repair. Returns the sends that fail."""
-        time.sleep(5)
+    def send_burst(self, delay=5, count=BURST_SENDS):
+        """Starts many sends at once, after `delay` seconds. Returns the sends that fail."""
+        time.sleep(delay)
         address = self.group.leader().address
         size = self.cell.load.size
-        producer = Producer(address, TOPIC, size, in_flight=BURST_SENDS, pause=60)
+        producer = Producer(address, TOPIC, size, in_flight=count, pause=60)
         with sending(producer):
             time.sleep(0.5)
         describe("burst", producer.results)
@@ -375,6 +439,11 @@ class Trial:
     def share(self, *period):
         sends = self.sends(*period)
         return sum(map(self.has_passed, sends)) / len(sends)
+
+    def outage(self):
+        """Returns the seconds from the fault until the first acknowledgement of a later send."""
+        ends = [send.begun + send.seconds for send in self.sends(0.1) if not send.error]
+        return min(ends, default=self.fault_time + FAULT_SECONDS) - self.fault_time
 
     def worst_share(self):
         starts = range(GRACE_SECONDS, FAULT_SECONDS - WINDOW_SECONDS + 1)
@@ -474,9 +543,12 @@ class Trial:
         """Returns whether the trial breaks each bound that applies to its cell."""
         cell = self.cell
         found = {"share": self.share() < cell.share_min, "no status": not self.late_samples()}
+        found["outage"] = self.outage() > cell.outage_max and f"{self.outage():.1f} s"
+        found["burst"] = self.failed_in_burst
+        found["election"] = cell.keeps_leader and self.elections()
         if cell.place != ALL:
             found["false health"] = self.false_healths()
-            found["false blame"] = self.false_blames()
+            found["false blame"] = not cell.keeps_leader and self.false_blames()
         if cell.capacity:
             possible = cell.capacity / cell.load.per_second
             found["share"] = self.share() < 0.6 * possible

@@ -1,6 +1,6 @@
 // A push consumer with default settings that prints each body as JSON until its input closes. The
-// body "slow" takes 30 s. The arguments are the name servers, a topic, a group, the kind
-// "push", "orderly" or "broadcasting", and the tags.
+// body "slow" takes 30 s, and the body "work" 12 ms. The arguments are the name servers, a topic, a
+// group, the kind "push", "orderly" or "broadcasting", and the tags.
 package main
 
 import (
@@ -33,8 +33,11 @@ func main() {
 	tags := consumer.MessageSelector{Type: consumer.TAG, Expression: os.Args[5]}
 	must(c.Subscribe(os.Args[2], tags, func(_ context.Context, all ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
 		for _, m := range all {
-			if string(m.Body) == "slow" {
+			switch string(m.Body) {
+			case "slow":
 				time.Sleep(30 * time.Second)
+			case "work":
+				time.Sleep(12 * time.Millisecond)
 			}
 			fmt.Printf("{\"body\": %q}\n", m.Body)
 		}
