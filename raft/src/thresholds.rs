@@ -37,6 +37,10 @@ pub(crate) const NEAR_BYTES: u64 = 1 << 20;
 pub const LAG_MAX: Duration = Duration::from_secs(3);
 /// The lag below which a node has caught up. The distance to [`LAG_MAX`] prevents flapping.
 pub(crate) const CAUGHT_UP_LAG: Duration = Duration::from_secs(1);
+/// The lag above which a remote replica degrades the group.
+pub const REMOTE_LAG_MAX: Duration = Duration::from_secs(60);
+/// The lag in bytes above which a remote replica is behind if its lag in time is unknown.
+pub const REMOTE_LAG_BYTES_MAX: u64 = 1 << 20;
 
 // Slowness.
 

@@ -126,14 +126,14 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
         "{master} is the master of {name} after {seconds:.1} s. Set brokerRole=SLAVE in the old \
          master's configuration file"
     );
-    if report.in_sync == Some(1) {
+    if report.leading.in_sync == Some(1) {
         text += "\nno slave is in sync yet. If the mode requires one, sends do not return SEND_OK \
                  until then (docs/guides/runbooks.md#accept-writes-without-a-slave)";
     }
     let json = PromotionOutput {
         plan,
         seconds,
-        in_sync: report.in_sync,
+        in_sync: report.leading.in_sync,
     };
     args.format.print(&json, &text)?;
     Ok(ExitCode::SUCCESS)
@@ -152,7 +152,7 @@ async fn find_promotable(
             "{address} is the master already. Nothing was changed"
         )));
     }
-    if before.damaged_segments > 0 {
+    if before.disk.damaged_segments > 0 {
         return Err(CliError::new(format!(
             "the log of {address} is damaged, so the broker may not start again after a restart. \
              Repair it first (docs/guides/runbooks.md#restore-a-lost-segment). Nothing was changed"

@@ -48,14 +48,15 @@ pub(crate) fn run(LeaderCommand::Transfer { node, common }: &LeaderCommand) -> C
     } else {
         format!("transferred the leadership from {from} to {to}\n")
     };
-    let preferred = leader.preferred_leaders.first();
+    let preferred = leader.leading.preferred_leaders.first();
     if let Some(preferred) = preferred.filter(|preferred| **preferred != to) {
         text += &format!(
             "{preferred} is preferred, and takes the leadership when it can. To prevent that, run \
              `quorumlog config set preferredLeaderId={to}`\n"
         );
     }
-    let json = json!({"previous": from, "leader": to, "preferred": leader.preferred_leaders});
+    let json =
+        json!({"previous": from, "leader": to, "preferred": leader.leading.preferred_leaders});
     output::print(common.json, &json, &text)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -75,10 +76,10 @@ fn successor(
     let voters = ids(voters.map(|member| &member.name));
     let candidates = match named {
         Some(node) => ids([&member(group, node)?.name]),
-        None => better_leaders(own, true, &ids(&leader.preferred_leaders), &voters),
+        None => better_leaders(own, true, &ids(&leader.leading.preferred_leaders), &voters),
     };
     let has_slow_link = |member: &Member| {
-        let mut replicas = leader.replicas.iter();
+        let mut replicas = leader.leading.replicas.iter();
         replicas.any(|replica| replica.name == member.name && replica.has_slow_link)
     };
     let mut obstacles = String::new();

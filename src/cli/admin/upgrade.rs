@@ -103,10 +103,10 @@ fn member_row(member: &Member) -> MemberRow {
     MemberRow {
         node: member.label.clone(),
         address: member.address.clone(),
-        version: report.map(|node| node.version.clone()),
-        level: report.map(|node| node.format_level),
-        level_required: report.map(|node| node.format_level_required),
-        level_max: report.map(|node| node.format_level_max),
+        version: report.map(|node| node.program.version.clone()),
+        level: report.map(|node| node.program.format_level),
+        level_required: report.map(|node| node.program.format_level_required),
+        level_max: report.map(|node| node.program.format_level_max),
     }
 }
 

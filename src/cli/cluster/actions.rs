@@ -146,7 +146,7 @@ pub(super) async fn acknowledgement(nodes: &Nodes, at: usize) -> Option<String> 
                 .ask(&master.address(), &status::node_report())
                 .await
                 .ok()?;
-            if report.in_sync == Some(running) {
+            if report.leading.in_sync == Some(running) {
                 let (_, writes) = report.in_sync_changes.last()?.rsplit_once("writes: ")?;
                 return Some(format!(
                     "{running} of {} replicas in sync; writes: {writes}",

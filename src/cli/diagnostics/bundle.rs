@@ -91,7 +91,7 @@ fn parts(args: &BundleArgs, examined: &Examined) -> Vec<Part> {
     let group = examined.group.as_ref();
     let group = || group.ok_or_else(|| io::Error::other("the node does not respond"));
     let web = group().and_then(|group| {
-        let address = group.own().and_then(|own| own.web.as_ref());
+        let address = group.own().and_then(|own| own.program.web.as_ref());
         address.ok_or_else(|| io::Error::other("the node has no HTTP port"))
     });
     let mut parts = Vec::new();

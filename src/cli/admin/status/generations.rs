@@ -33,7 +33,7 @@ pub(super) fn split_off(nodes: &mut Vec<NodeStatus>, latest: &str) -> Others {
     for node in std::mem::take(nodes) {
         // An empty node has no generation until it joins a group.
         let report = node.report.as_ref().ok();
-        let with_data = report.filter(|report| report.appended.is_some());
+        let with_data = report.filter(|report| report.log.appended.is_some());
         match with_data.map(|report| report.group.clone()) {
             Some(name) if name != latest && base_name(&name) == base_name(latest) => {
                 others.entry(name).or_default().push(node);
@@ -59,7 +59,7 @@ pub(super) fn amend(mut health: Health, latest: &str, others: &Others) -> Health
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_client::status::{NodeReport, State};
+    use quorumlog_client::status::{LogReport, NodeReport, State};
 
     use super::*;
 
@@ -69,7 +69,10 @@ mod tests {
             report: Ok(NodeReport {
                 group: group.to_string(),
                 term,
-                appended,
+                log: LogReport {
+                    appended,
+                    ..LogReport::default()
+                },
                 ..NodeReport::default()
             }),
         }

@@ -227,9 +227,9 @@ fn the_table_agrees_with_the_summary_after_an_election() {
 #[test]
 fn a_new_leader_has_a_majority_if_it_accepts_sends() {
     let mut new = decode(LEADER.as_bytes()).unwrap();
-    new.since_quorum_ms = None;
+    new.leading.since_quorum_ms = None;
     assert!(new.has_majority());
-    new.refuses = Some("the leader is changing".into());
+    new.leading.refuses = Some("the leader is changing".into());
     assert!(!new.has_majority());
 }
 

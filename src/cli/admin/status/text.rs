@@ -51,7 +51,7 @@ pub(super) fn render(nodes: &[NodeStatus], members: &[Member], verbose: bool) ->
     if verbose {
         text += &details(nodes, master_slave);
     } else if let Some((_, best)) = best_informed(nodes) {
-        let (group, mode, level) = (&best.group, &best.mode, best.format_level);
+        let (group, mode, level) = (&best.group, &best.mode, best.program.format_level);
         text += &format!("group {group}, mode {mode}, format level {level}\n");
     }
     text.extend(leader.map(notices));
@@ -70,23 +70,32 @@ pub(super) fn render(nodes: &[NodeStatus], members: &[Member], verbose: bool) ->
 
 /// Formats the findings of the leader that need attention, but do not affect the group's health.
 fn notices(leader: &NodeReport) -> String {
-    let mut text: String = leader.replicas.iter().filter_map(catch_up_line).collect();
-    let slow = leader.replicas.iter().filter(|replica| replica.is_slow);
+    let mut text: String = leader
+        .leading
+        .replicas
+        .iter()
+        .filter_map(catch_up_line)
+        .collect();
+    let slow = leader
+        .leading
+        .replicas
+        .iter()
+        .filter(|replica| replica.is_slow);
     text.extend(slow.filter_map(speed_line));
-    if !leader.preferred_leaders.is_empty() {
+    if !leader.leading.preferred_leaders.is_empty() {
         text += &format!(
             "preferred leader: {}\n",
-            leader.preferred_leaders.join(", then ")
+            leader.leading.preferred_leaders.join(", then ")
         );
     }
-    if let Some(why) = &leader.placement {
+    if let Some(why) = &leader.leading.placement {
         text += &format!("the leadership does not move: {why}\n");
     }
-    if leader.dead_letters > 0 {
+    if leader.deletion.dead_letters > 0 {
         text += &format!(
             "{} in {}: see `quorumlog dead-letter list`\n",
-            output::counted(leader.dead_letters as i64, "dead letter"),
-            output::counted(leader.dead_letter_groups as i64, "consumer group")
+            output::counted(leader.deletion.dead_letters as i64, "dead letter"),
+            output::counted(leader.deletion.dead_letter_groups as i64, "consumer group")
         );
     }
     text
@@ -150,7 +159,10 @@ fn tail_line(node: &NodeReport) -> Option<String> {
 
 /// Describes the skew of a node's system clock, if it exceeds one second.
 fn skew_line(node: &NodeReport) -> Option<String> {
-    let skew_ms = node.clock_skew_ms.filter(|ms| ms.unsigned_abs() > 1_000)?;
+    let skew_ms = node
+        .program
+        .clock_skew_ms
+        .filter(|ms| ms.unsigned_abs() > 1_000)?;
     let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
     let (label, seconds) = (&node.label, skew_ms.unsigned_abs() as f64 / 1000.0);
     Some(format!(
@@ -163,7 +175,7 @@ fn state(own: &NodeReport, leader: Option<&NodeReport>) -> &'static str {
         Some(leader) if !leader.has_majority() => "no majority",
         Some(leader) if (own.term, &own.leader) == (leader.term, &leader.leader) => {
             let is_behind = |replica: &Replica| replica.name == own.name && replica.is_behind();
-            if !own.ready || leader.replicas.iter().any(is_behind) {
+            if !own.ready || leader.leading.replicas.iter().any(is_behind) {
                 "catching up"
             } else if leader.maintenance.contains_key(&own.name) {
                 "maintenance"
@@ -202,14 +214,19 @@ fn row(address: &str, own: &NodeReport, leader: Option<&NodeReport>) -> Vec<Stri
         (own.name.clone(), vec![own.term.to_string(), leader])
     };
     let cells = [&id, address, role_name(own), state(own, leader)];
-    let indexes = [own.appended, own.durable, own.committed, own.applied];
-    let lag = leader.map(|leader| leader.end_position.saturating_sub(own.end_position));
+    let indexes = [
+        own.log.appended,
+        own.log.durable,
+        own.log.committed,
+        own.log.applied,
+    ];
+    let lag = leader.map(|leader| leader.log.end_position.saturating_sub(own.log.end_position));
     cells
         .into_iter()
         .map(String::from)
         .chain(term)
         .chain(indexes.map(|index| index.map_or("-".to_string(), |index| index.to_string())))
-        .chain([own.end_position.to_string()])
+        .chain([own.log.end_position.to_string()])
         .chain(lag.map(|lag| HumanBytes(lag).to_string()))
         .collect()
 }
@@ -224,7 +241,7 @@ fn leader_lines(leader: &NodeReport) -> String {
         let (name, term, lease) = (&leader.name, leader.term, lease(leader));
         format!("{name} is the leader in term {term}, {lease}\n")
     });
-    for replica in &leader.replicas {
+    for replica in &leader.leading.replicas {
         let matched = replica
             .matched
             .map_or("progress unknown".to_string(), |index| {
@@ -237,7 +254,7 @@ fn leader_lines(leader: &NodeReport) -> String {
             });
         text.push_str(&format!("  {}: {matched}, {answer}\n", replica.label));
     }
-    if let Some(in_sync) = leader.in_sync {
+    if let Some(in_sync) = leader.leading.in_sync {
         text.push_str(&format!("  in-sync replicas: {in_sync}\n"));
     }
     for change in &leader.in_sync_changes {
@@ -248,7 +265,7 @@ fn leader_lines(leader: &NodeReport) -> String {
 
 fn lease(leader: &NodeReport) -> String {
     let duration = format!("lease duration {} ms", leader.lease_ms);
-    match leader.since_quorum_ms {
+    match leader.leading.since_quorum_ms {
         Some(since) if leader.has_majority() => {
             format!("lease valid (last quorum response {since} ms ago, {duration})")
         }
@@ -263,16 +280,19 @@ fn lease(leader: &NodeReport) -> String {
 /// results of all nodes.
 fn statistics_lines(best: &NodeReport, nodes: &[NodeStatus]) -> String {
     let seconds = |ms: u64| ms as f64 / 1000.0;
-    let downtime = best.outages.map_or("unknown".to_string(), |outages| {
-        let (which, ms) = match outages.current_ms {
-            0 => ("latest", outages.last_ms),
-            current_ms => ("current", current_ms),
-        };
-        let (total, one) = (outages.seconds(), seconds(ms));
-        format!("{total:.1} s in total, {one:.1} s in the {which} outage")
-    });
+    let downtime = best
+        .traffic
+        .outages
+        .map_or("unknown".to_string(), |outages| {
+            let (which, ms) = match outages.current_ms {
+                0 => ("latest", outages.last_ms),
+                current_ms => ("current", current_ms),
+            };
+            let (total, one) = (outages.seconds(), seconds(ms));
+            format!("{total:.1} s in total, {one:.1} s in the {which} outage")
+        });
     let mut results = BTreeMap::<&str, u64>::new();
-    let counted = reports(nodes).flat_map(|node| &node.send_results);
+    let counted = reports(nodes).flat_map(|node| &node.traffic.send_results);
     for (status, count) in counted.filter(|(_, count)| **count > 0) {
         *results.entry(status).or_default() += count;
     }

@@ -373,10 +373,10 @@ impl Executor<'_> {
             let own = node
                 .member(&report)
                 .and_then(|member| member.report.as_ref());
-            if let Some(own) = own.filter(|own| own.version != version) {
+            if let Some(own) = own.filter(|own| own.program.version != version) {
                 return Err(ApplyError::OtherProgram(
                     node.to_string(),
-                    own.version.clone(),
+                    own.program.version.clone(),
                 ));
             }
         }
@@ -442,9 +442,9 @@ fn lag_of(report: &GroupReport) -> Option<u64> {
     let slowest = local
         .flat_map(|member| &member.report)
         .filter(|own| !own.ready || own.needs_resync)
-        .map(|own| own.applied_position)
+        .map(|own| own.log.applied_position)
         .min()?;
     // After a restore, no leader has a majority until a second node has the log.
-    let furthest = report.reports().map(|own| own.applied_position).max()?;
+    let furthest = report.reports().map(|own| own.log.applied_position).max()?;
     Some(furthest - slowest)
 }

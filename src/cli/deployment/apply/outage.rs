@@ -35,7 +35,7 @@ pub(super) fn may_interrupt(
     }
     let led = reports.iter().filter_map(|of| Some((of, leader(of)?)));
     match led.max_by_key(|(_, leader)| leader.term) {
-        Some((_, leader)) if leader.refuses.is_some() => Ok(()),
+        Some((_, leader)) if leader.leading.refuses.is_some() => Ok(()),
         Some((report, leader)) => is_spare(node, report, leader),
         None => has_no_leader(voters, reports),
     }
@@ -59,10 +59,10 @@ fn is_spare(node: &Target, report: &GroupReport, leader: &NodeReport) -> Result<
 
 /// A follower whose disk counts as full still stores writes until its reserve is reached.
 fn stores_writes(member: &Member, leader: &NodeReport) -> bool {
-    let mut replicas = leader.replicas.iter();
+    let mut replicas = leader.leading.replicas.iter();
     let keeps_up = member.name == leader.name
         || replicas.any(|replica| replica.name == member.name && replica.in_sync);
-    let is_intact = |own: &NodeReport| !own.needs_resync && own.damaged_segments == 0;
+    let is_intact = |own: &NodeReport| !own.needs_resync && own.disk.damaged_segments == 0;
     keeps_up && !member.in_maintenance && member.report.as_ref().is_some_and(is_intact)
 }
 
@@ -73,7 +73,7 @@ fn has_no_leader(voters: usize, reports: &[GroupReport]) -> Result<(), Needed> {
         .filter(|member| member.votes)
         .flat_map(|member| &member.report);
     let names: BTreeSet<_> = known.clone().map(|own| &own.name).collect();
-    let follows = known.clone().any(|own| own.active_leader.is_some());
+    let follows = known.clone().any(|own| own.links.active_leader.is_some());
     if follows || voters.saturating_sub(names.len()) > voters / 2 {
         return Err(Needed::Unknown);
     }

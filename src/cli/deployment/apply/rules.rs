@@ -176,7 +176,7 @@ pub(super) fn check_age(survey: &Survey, package: Option<&str>) -> Result<(), Ap
     };
     refuse_old("the package".into(), package.map(program_version))?;
     for node in observed.report.iter().flat_map(|report| report.reports()) {
-        refuse_old(node.label.clone(), Some(node.version.clone()))?;
+        refuse_old(node.label.clone(), Some(node.program.version.clone()))?;
     }
     for node in wanted.group.nodes.iter().map(Target::of) {
         let host = &observed.hosts[&node.host];

@@ -18,7 +18,7 @@ pub(super) fn clock(group: Option<&GroupReport>) -> Finding {
     let times: Vec<i64> = group
         .iter()
         .flat_map(|group| group.reports())
-        .map(|report| report.now_ms)
+        .map(|report| report.program.now_ms)
         .collect();
     let asked = Command::new("timedatectl")
         .args(["show", "--property=NTPSynchronized", "--value"])
@@ -66,7 +66,7 @@ fn clocks(times: &[i64], is_synchronised: Option<bool>) -> Finding {
 /// Rates the hard limit of open files. A node raises its soft limit to the hard limit at startup.
 pub(super) fn open_files(config: &Config, group: Option<&GroupReport>) -> Finding {
     let of_node = || {
-        let process = Process::new(group?.own()?.process.cast_signed()).ok()?;
+        let process = Process::new(group?.own()?.program.process.cast_signed()).ok()?;
         match process.limits().ok()?.max_open_files.hard_limit {
             LimitValue::Value(limit) => Some(limit),
             LimitValue::Unlimited => Some(u64::MAX),

@@ -17,10 +17,14 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
     if let Some(own) = group.and_then(GroupReport::own) {
-        let web = own.web.as_ref().map_or("no web page".into(), |address| {
-            format!("web page on {address}")
-        });
-        let level = Level::Warn.when(own.web.is_none() && config.web.is_some());
+        let web = own
+            .program
+            .web
+            .as_ref()
+            .map_or("no web page".into(), |address| {
+                format!("web page on {address}")
+            });
+        let level = Level::Warn.when(own.program.web.is_none() && config.web.is_some());
         return level.finding(
             "ports",
             format!("client port {}, {web}", config.listen_port),

@@ -23,7 +23,11 @@ pub(super) fn findings(
     own: SocketAddr,
 ) -> Vec<Finding> {
     let has_data = !config.is_witness;
-    if !(has_data && group.own().is_some_and(|own| deletes_unread(&own.version))) {
+    if !(has_data
+        && group
+            .own()
+            .is_some_and(|own| deletes_unread(&own.program.version)))
+    {
         return Vec::new();
     }
     let mut findings = Vec::new();

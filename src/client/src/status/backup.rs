@@ -19,7 +19,8 @@ pub fn backup_warnings(node: &NodeReport) -> Vec<Reason> {
     };
     let hours = status.alert_after_hours;
     // A time far in the future proves no recent backup either.
-    let is_recent = |seconds: i64| seconds.abs_diff(node.now_ms / 1000) < u64::from(hours) * 3600;
+    let is_recent =
+        |seconds: i64| seconds.abs_diff(node.program.now_ms / 1000) < u64::from(hours) * 3600;
     let gap = match status.good_seconds {
         None => Some(reasons::backup_missing()),
         Some(seconds) if is_recent(seconds) => None,

@@ -141,7 +141,7 @@ pub fn choose(candidates: &[Candidate], is_leaving: bool) -> Result<Option<NodeI
 }
 
 fn is_repairing(report: &NodeReport) -> bool {
-    report.needs_resync || report.damaged_segments > 0
+    report.needs_resync || report.disk.damaged_segments > 0
 }
 
 /// Returns the report of a member that stores the writes of `leader`, and will continue to.
@@ -154,7 +154,9 @@ fn reliable<'a>(member: &'a Member, leader: &NodeReport) -> Result<&'a NodeRepor
         }
         Err(Impairment::Damaged | Impairment::Resyncing) => Err(Obstacle::Repairing),
         Err(Impairment::Behind) => Err(Obstacle::Behind),
-        Ok(report) if member.name != leader.name && !report.reaches.contains(&leader.name) => {
+        Ok(report)
+            if member.name != leader.name && !report.links.reaches.contains(&leader.name) =>
+        {
             Err(Obstacle::MissingLink)
         }
         Ok(report) => Ok(report),
@@ -180,8 +182,8 @@ pub fn can_lead<'a>(
     }
     let report = reliable(member, leader)?;
     let loses_link = |Member { name, .. }: &Member| {
-        (leader.reaches.contains(name) && !report.reaches.contains(name))
-            || (leader.callers.contains(name) && !report.callers.contains(name))
+        (leader.links.reaches.contains(name) && !report.links.reaches.contains(name))
+            || (leader.links.callers.contains(name) && !report.links.callers.contains(name))
     };
     let mut others = members
         .iter()
@@ -252,7 +254,7 @@ pub fn copies_without(node: &Member, members: &[Member]) -> Result<usize, StopEr
         return Err(StopError::InService);
     }
     if node.name == leader.name {
-        return Err(StopError::Leads(leader.placement.clone()));
+        return Err(StopError::Leads(leader.leading.placement.clone()));
     }
     Ok(copies)
 }
@@ -277,7 +279,9 @@ pub fn may_stop(node: &Member, members: &[Member]) -> Result<usize, StopError> {
     let informed = report.filter(|report| report.maintenance.contains_key(&node.name));
     match informed.map(|report| &report.recent_client) {
         Some(Some(client)) => Err(StopError::Used(client.clone())),
-        None if report.is_some() || leader.reaches.contains(&node.name) => Err(StopError::Silent),
+        None if report.is_some() || leader.links.reaches.contains(&node.name) => {
+            Err(StopError::Silent)
+        }
         _ => Ok(copies),
     }
 }

@@ -20,8 +20,9 @@ fn can_lead(node: &&NodeReport) -> bool {
 pub fn older_candidates<'a>(nodes: impl Iterator<Item = &'a NodeReport>) -> Vec<Reason> {
     let older = nodes
         .filter(can_lead)
-        .filter(|node| deletes_unread(&node.version));
-    let finding = |node: &NodeReport| reasons::version_deletes_unread(&node.label, &node.version);
+        .filter(|node| deletes_unread(&node.program.version));
+    let finding =
+        |node: &NodeReport| reasons::version_deletes_unread(&node.label, &node.program.version);
     older.map(finding).collect()
 }
 
@@ -32,19 +33,22 @@ pub fn depends_on_forced_deletion<'a>(
     wanted: &RetentionConfig,
 ) -> bool {
     let is_forced = |node: &NodeReport| {
-        let size = node.disk_bytes.unwrap_or(0);
-        let used = size.saturating_sub(node.disk_free);
+        let size = node.disk.disk_bytes.unwrap_or(0);
+        let used = size.saturating_sub(node.disk.disk_free);
         let percent = (100 * used).checked_div(size).unwrap_or(0);
         // On a large disk, the deletions are rarer than their report lasts.
-        let is_at_threshold = node.first_position > 0
+        let is_at_threshold = node.log.first_position > 0
             && percent + FORCED_MARGIN_PERCENT >= u64::from(wanted.forced_percent);
-        let limits = node.retention.as_ref();
-        let fits = wanted
-            .bytes
-            .is_some_and(|kept| kept <= node.end_position.saturating_sub(node.first_position));
-        deletes_unread(&node.version)
+        let limits = node.deletion.retention.as_ref();
+        let fits = wanted.bytes.is_some_and(|kept| {
+            kept <= node
+                .log
+                .end_position
+                .saturating_sub(node.log.first_position)
+        });
+        deletes_unread(&node.program.version)
             && limits.is_some_and(|limits| limits.force_enabled)
-            && (node.deletes_forcibly || is_at_threshold)
+            && (node.deletion.deletes_forcibly || is_at_threshold)
             && !fits
     };
     !wanted.force_enabled && nodes.filter(can_lead).any(is_forced)

@@ -43,14 +43,17 @@ impl Upgrade {
     /// Assesses all members, including witnesses, learners and remote replicas.
     pub fn of(members: &[Member]) -> Upgrade {
         let reports = || members.iter().filter_map(|member| member.report.as_ref());
-        let level = reports().map(|node| node.format_level).max().unwrap_or(0);
-        let is_old = |node: &NodeReport| node.format_level_max <= level;
+        let level = reports()
+            .map(|node| node.program.format_level)
+            .max()
+            .unwrap_or(0);
+        let is_old = |node: &NodeReport| node.program.format_level_max <= level;
         let (mut old, mut silent, mut common) = (Vec::new(), Vec::new(), u16::MAX);
         for member in members {
             match &member.report {
                 None => silent.push(member.label.clone()),
                 Some(node) if is_old(node) => old.push(member.label.clone()),
-                Some(node) => common = common.min(node.format_level_max),
+                Some(node) => common = common.min(node.program.format_level_max),
             }
         }
         let stage = if reports().all(is_old) {
@@ -65,7 +68,7 @@ impl Upgrade {
         Upgrade {
             level,
             stage,
-            is_unfinished: reports().any(|node| node.format_level_required > level),
+            is_unfinished: reports().any(|node| node.program.format_level_required > level),
         }
     }
 }
@@ -95,6 +98,7 @@ impl fmt::Display for Upgrade {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::ProgramReport;
 
     fn member((at, levels): (usize, Option<(u16, u16)>)) -> Member {
         Member {
@@ -106,8 +110,11 @@ mod tests {
             is_witness: false,
             in_maintenance: false,
             report: levels.map(|(format_level, format_level_max)| NodeReport {
-                format_level,
-                format_level_max,
+                program: ProgramReport {
+                    format_level,
+                    format_level_max,
+                    ..ProgramReport::default()
+                },
                 ..NodeReport::default()
             }),
         }
@@ -141,7 +148,12 @@ mod tests {
             (2, Some((2, 2)), "current"),
         ] {
             let mut members = [member((0, Some((1, 2)))), member((1, other))];
-            members[0].report.as_mut().unwrap().format_level_required = required;
+            members[0]
+                .report
+                .as_mut()
+                .unwrap()
+                .program
+                .format_level_required = required;
             assert_eq!(Upgrade::of(&members).state(), state);
         }
     }

@@ -110,7 +110,14 @@ impl Held {
     /// Checks that the follower is still far behind, and that the status says so.
     async fn assert_behind(&self) {
         let report = self.report().await;
-        let position = |at: usize| report.members[at].report.as_ref().unwrap().applied_position;
+        let position = |at: usize| {
+            report.members[at]
+                .report
+                .as_ref()
+                .unwrap()
+                .log
+                .applied_position
+        };
         let lag = position(self.leader) - position(self.follower);
         assert!(lag > 16 << 20, "the catch-up has ended early");
         let problem = format!("n{} is behind", self.follower);
@@ -506,7 +513,7 @@ async fn status_fails_if_the_leader_refuses_sends() {
 async fn the_status_has_the_remaining_time_of_a_refill() {
     let mut held = Held::start(Absence::Wiped, false).await;
     let estimates = |report: GroupReport| -> Vec<u64> {
-        let replicas = report.leader_report().unwrap().replicas.iter();
+        let replicas = report.leader_report().unwrap().leading.replicas.iter();
         replicas
             .filter_map(|replica| replica.catch_up_seconds)
             .collect()

@@ -104,7 +104,11 @@ async fn the_lag_time_of_a_remote_replica_survives_restarts_of_all_leaders() {
         let request = Frame::request(code::RUNTIME_INFO).with("report", "node");
         let body = leader.call(request).await.unwrap().body;
         let report: NodeReport = serde_json::from_slice(&body).unwrap();
-        let remote = report.replicas.iter().find(|replica| replica.is_remote);
+        let remote = report
+            .leading
+            .replicas
+            .iter()
+            .find(|replica| replica.is_remote);
         remote.unwrap().lag_seconds
     };
     assert_eq!(lag().await, None);

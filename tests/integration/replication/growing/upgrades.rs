@@ -60,7 +60,7 @@ async fn healthy_at(brokers: &Pair, level: u16) -> GroupReport {
         let ready = group
             .reports()
             .filter(|node| node.ready && !node.needs_resync);
-        let levels: Vec<_> = ready.map(|node| node.format_level).collect();
+        let levels: Vec<_> = ready.map(|node| node.program.format_level).collect();
         if group.health.state == State::Healthy && levels == vec![level; brokers.len()] {
             return Ok(group);
         }
@@ -97,7 +97,7 @@ async fn finalize_returns(node: &Connection, expected: i32, text: &str) {
 async fn assert_same_state(brokers: &Pair, sent: &mut Sent) {
     let node = brokers.connect(0).await;
     let group = report(brokers).await.expect("a report");
-    let applied = group.reports().filter_map(|node| node.applied).max();
+    let applied = group.reports().filter_map(|node| node.log.applied).max();
     for round in 0..30 {
         sent.add(&node, &format!("digest-{round}")).await;
         sleep(Duration::from_secs(5)).await;

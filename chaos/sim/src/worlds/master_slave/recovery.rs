@@ -171,8 +171,8 @@ impl World {
         let mut surplus = Vec::from_iter(surplus.map(|(broker, _)| *broker));
         // A broker without a log can still have the identity of another log or of another broker.
         let reports = self.reports().into_iter();
-        let empty =
-            reports.filter(|(_, report)| report.appended.is_none() && !report.conflicts.is_empty());
+        let empty = reports
+            .filter(|(_, report)| report.log.appended.is_none() && !report.conflicts.is_empty());
         surplus.extend(empty.map(|(broker, _)| broker));
         surplus.dedup();
         for broker in &surplus {

@@ -109,7 +109,8 @@ async fn observe(node: &Placing, better: &[NodeId], seen: &mut Observations) -> 
     let Some(leader) = group.own() else {
         return Vec::new();
     };
-    let keeps_up = |report: &NodeReport| report.applied >= before.applied.or(leader.applied);
+    let keeps_up =
+        |report: &NodeReport| report.log.applied >= before.applied.or(leader.log.applied);
     let mut able_for = |id: NodeId| {
         let is_it = |member: &&Member| node_id(&member.name) == Some(id);
         let member = group.members.iter().find(is_it).ok_or(Obstacle::NotVoter)?;
@@ -117,7 +118,7 @@ async fn observe(node: &Placing, better: &[NodeId], seen: &mut Observations) -> 
         if !keeps_up(report) {
             return Err(Obstacle::Behind);
         }
-        let process = (id, report.started_ms);
+        let process = (id, report.program.started_ms);
         let since = before
             .able_since
             .get(&process)

@@ -76,15 +76,20 @@ fn has_late_report(member: &Member, members: &[Member]) -> bool {
         return false;
     };
     let name = &member.name;
-    let replica = leader.replicas.iter().find(|replica| replica.name == *name);
+    let replica = leader
+        .leading
+        .replicas
+        .iter()
+        .find(|replica| replica.name == *name);
     replica.is_some_and(|replica| {
         let is_recent = replica
             .last_answer_ms
             .is_some_and(|ms| ms <= SLOW_RESPONSE_MS_MAX);
         // A replica that has just been killed has a recent response too, but no connection.
-        let runs = leader.reaches.contains(name) || (is_recent && leader.callers.contains(name));
+        let runs = leader.links.reaches.contains(name)
+            || (is_recent && leader.links.callers.contains(name));
         // Within the site, a missing connection could also explain the missing report.
-        let is_reached = reports(members).all(|report| report.reaches.contains(name));
+        let is_reached = reports(members).all(|report| report.links.reaches.contains(name));
         is_reached || (replica.is_remote && runs)
     })
 }
@@ -114,7 +119,7 @@ fn problem(member: &Member, members: &[Member]) -> Option<Problem> {
         Err(Impairment::Behind) => Some(Problem::Behind),
         Err(Impairment::Resyncing) => Some(Problem::Resyncing),
         Ok(report) => {
-            let skew_ms = report.clock_skew_ms.unwrap_or(0);
+            let skew_ms = report.program.clock_skew_ms.unwrap_or(0);
             (skew_ms.unsigned_abs() > SKEW_WARNING_MS).then_some(Problem::ClockSkew)
         }
     }
@@ -124,8 +129,9 @@ fn problem(member: &Member, members: &[Member]) -> Option<Problem> {
 /// leader, so only the links between two other members are not needed.
 fn missing_links(members: &[Member]) -> Vec<Reason> {
     let is_seen = |name| {
-        reports(members)
-            .any(|report| report.reaches.contains(name) || report.callers.contains(name))
+        reports(members).any(|report| {
+            report.links.reaches.contains(name) || report.links.callers.contains(name)
+        })
     };
     let running = members
         .iter()
@@ -142,10 +148,10 @@ fn missing_links(members: &[Member]) -> Vec<Reason> {
         .filter(|(from, to)| match (&from.report, &to.report) {
             // Responses wait behind a large entry. The witness resigns if the bytes stop moving.
             (Some(caller), Some(callee)) if caller.passes_tail() => {
-                !callee.callers.contains(&from.name)
+                !callee.links.callers.contains(&from.name)
             }
-            (Some(caller), _) => !caller.reaches.contains(&to.name),
-            (None, Some(callee)) => !callee.callers.contains(&from.name),
+            (Some(caller), _) => !caller.links.reaches.contains(&to.name),
+            (None, Some(callee)) => !callee.links.callers.contains(&from.name),
             (None, None) => false,
         })
         .map(|(from, to)| reasons::link_missing(&from.label, &to.label))
@@ -155,8 +161,10 @@ fn missing_links(members: &[Member]) -> Vec<Reason> {
 /// Returns whether a leader that should have replicas stores messages without them.
 fn has_single_copy(leader: &NodeReport) -> bool {
     let is_replicated =
-        leader.wants_copies || leader.total_replicas > 1 || !leader.replicas.is_empty();
-    let is_alone = leader.master_slave && leader.in_sync == Some(1) && leader.refuses.is_none();
+        leader.wants_copies || leader.total_replicas > 1 || !leader.leading.replicas.is_empty();
+    let is_alone = leader.master_slave
+        && leader.leading.in_sync == Some(1)
+        && leader.leading.refuses.is_none();
     is_replicated && is_alone
 }
 
@@ -170,14 +178,14 @@ fn has_one_data_voter(members: &[Member]) -> bool {
 /// witness.
 fn lacks_full_log(members: &[Member]) -> bool {
     let witnesses = reports(members).filter(|report| report.witness.is_some());
-    let Some(tail_start) = witnesses.map(|report| report.first_position).min() else {
+    let Some(tail_start) = witnesses.map(|report| report.log.first_position).min() else {
         return false;
     };
     let voters = members.iter().filter(|member| member.votes);
     let data_nodes = voters.filter(|voter| !voter.is_witness);
     let mut running = data_nodes.clone().filter_map(|node| node.report.as_ref());
     running.clone().count() < data_nodes.count()
-        && running.all(|report| report.needs_resync || report.end_position < tail_start)
+        && running.all(|report| report.needs_resync || report.log.end_position < tail_start)
 }
 
 /// Returns the voters that have lost their data, if no majority can exist without them. Such nodes
@@ -185,14 +193,14 @@ fn lacks_full_log(members: &[Member]) -> bool {
 fn empty_majority(members: &[Member]) -> Option<Names> {
     let voters = members.iter().filter(|member| member.votes);
     let is_stuck = |own: &NodeReport| {
-        let has_waited = own.now_ms - own.started_ms > FOLLOWS_WITHIN_MS;
-        own.needs_resync && own.appended.is_none() && has_waited
+        let has_waited = own.program.now_ms - own.program.started_ms > FOLLOWS_WITHIN_MS;
+        own.needs_resync && own.log.appended.is_none() && has_waited
     };
     let empty = voters
         .clone()
         .filter(|voter| voter.report.iter().any(is_stuck));
     let names: Vec<_> = empty.map(|voter| voter.label.clone()).collect();
-    let has_survivor = reports(members).any(|own| own.appended.is_some() && !own.needs_resync);
+    let has_survivor = reports(members).any(|own| own.log.appended.is_some() && !own.needs_resync);
     (has_survivor && names.len() > voters.count() / 2).then_some(Names(names))
 }
 
@@ -223,7 +231,9 @@ pub(crate) fn assess(members: &[Member]) -> Health {
     if leader.is_some_and(has_single_copy) {
         health.mention(reasons::single_copy());
     }
-    let replicas = leader.into_iter().flat_map(|leader| &leader.replicas);
+    let replicas = leader
+        .into_iter()
+        .flat_map(|leader| &leader.leading.replicas);
     for remote in replicas.filter(|replica| replica.is_remote) {
         health.mention(remote.remote_lag());
     }
@@ -232,7 +242,7 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         health.advise(reasons::histories(fork));
     }
     for report in reports(members) {
-        if let Some(damage) = &report.damage {
+        if let Some(damage) = &report.disk.damage {
             health.end_healthy();
             health.advise(reasons::damage(&report.label, damage));
         }
@@ -286,7 +296,7 @@ fn writes(members: &[Member], leader: Option<&NodeReport>) -> Writes {
         .count();
     let voters = voters.count();
     let needed = quorumlog_raft::majority(voters);
-    let refusal = leader.and_then(|leader| Some(leader.reason(leader.refuses.as_ref()?)));
+    let refusal = leader.and_then(|leader| Some(leader.reason(leader.leading.refuses.as_ref()?)));
     match (leader, refusal) {
         (Some(leader), None) => accepted_writes(leader, members),
         (None, _) if active_leader(members).is_some() => Writes::refused(
@@ -316,9 +326,9 @@ fn no_leader(members: &[Member]) -> Writes {
     if let Some(witness) = reports(members).find(|report| report.passes_tail()) {
         let data_nodes = reports(members).filter(|node| node.witness.is_none() && !node.is_remote);
         let receivers = data_nodes.filter(|node| node.leader.as_ref() == Some(&witness.name));
-        let stored = receivers.map(|node| node.end_position).max();
-        let stored = stored.unwrap_or(witness.first_position);
-        let left = witness.end_position.saturating_sub(stored);
+        let stored = receivers.map(|node| node.log.end_position).max();
+        let stored = stored.unwrap_or(witness.log.first_position);
+        let left = witness.log.end_position.saturating_sub(stored);
         let cause = reasons::passing_tail(&witness.label, left);
         return Writes::refused(cause, Some(reasons::await_tail()));
     }
@@ -338,7 +348,7 @@ fn accepted_writes(leader: &NodeReport, all: &[Member]) -> Writes {
         let member = all.iter().find(|member| member.name == *name);
         member.is_some_and(|member| problem(member, all) == Some(Problem::Behind))
     };
-    let replicas = leader.replicas.iter();
+    let replicas = leader.leading.replicas.iter();
     let in_sync = 1 + replicas
         .filter(|replica| replica.in_sync && !is_behind(&replica.name))
         .count();
@@ -350,14 +360,14 @@ fn accepted_writes(leader: &NodeReport, all: &[Member]) -> Writes {
         reasons::leads(&leader.label, in_sync, members)
     };
     let mut health = Health::new(State::Healthy, leads);
-    if leader.lacks_slaves {
+    if leader.leading.lacks_slaves {
         health.degrade(reasons::lacks_slaves());
     }
     if joined < members {
         health.degrade(reasons::slaves_missing(members - joined));
         health.advise(reasons::start_slaves());
     }
-    let outlook = leader.lacks_slaves.then(reasons::await_slaves);
+    let outlook = leader.leading.lacks_slaves.then(reasons::await_slaves);
     Writes { health, outlook }
 }
 

@@ -52,7 +52,7 @@ pub(super) async fn poll(routing: Routing, spaces: WitnessSpaces) {
 async fn ask(routing: &Routing, witness: NodeId) -> Option<WitnessSpace> {
     let report: NodeReport = routing.report_of(witness, PEER_QUERY_TIMEOUT).await?;
     Some(WitnessSpace {
-        end_position: report.end_position,
+        end_position: report.log.end_position,
         available_bytes: report.witness?.available_bytes,
     })
 }

@@ -68,7 +68,7 @@ fn notes(node: &NodeReport) -> Vec<Reason> {
         return Vec::new();
     };
     let age = |seconds: i64| {
-        let minutes = (node.now_ms / 1000).saturating_sub(seconds) / 60;
+        let minutes = (node.program.now_ms / 1000).saturating_sub(seconds) / 60;
         format!("{} h {} min", minutes / 60, minutes % 60)
     };
     let label = &node.label;
@@ -104,7 +104,7 @@ fn absence(members: &[Member]) -> Option<Reason> {
 
 #[cfg(test)]
 mod tests {
-    use quorumlog_client::status::backup_warnings;
+    use quorumlog_client::status::{ProgramReport, backup_warnings};
     use quorumlog_runtime::env::Env;
 
     use super::*;
@@ -119,8 +119,11 @@ mod tests {
         }
         NodeReport {
             label: "n1".into(),
-            now_ms: NOW * 1000,
             backup: read(&*Env::real().files, &path),
+            program: ProgramReport {
+                now_ms: NOW * 1000,
+                ..ProgramReport::default()
+            },
             ..NodeReport::default()
         }
     }

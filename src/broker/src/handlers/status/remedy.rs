@@ -36,13 +36,13 @@ fn best<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<(&'a str, &
     let candidates = reports.into_iter().filter_map(|report| {
         let promotion = report.promotion.as_ref()?;
         let obstacle = (promotion.blocker.is_some(), !promotion.can_be_accepted);
-        let is_stuck_empty = promotion.blocker.is_some() && report.appended.is_none();
+        let is_stuck_empty = promotion.blocker.is_some() && report.log.appended.is_none();
         Some((
             (
                 obstacle,
                 is_stuck_empty,
                 !promotion.is_running,
-                Reverse(report.appended),
+                Reverse(report.log.appended),
             ),
             (report.address.as_str(), promotion),
         ))
@@ -82,6 +82,8 @@ fn advice<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<Reason> {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_client::status::LogReport;
+
     use super::*;
     use quorumlog_raft::Role::{Leader, Learner};
 
@@ -91,7 +93,6 @@ mod tests {
     fn reports(letters: &str) -> Vec<NodeReport> {
         let report = |(at, letter): (usize, char)| NodeReport {
             role: if letter == 'L' { Leader } else { Learner },
-            appended: (letter != 'E').then_some(at as u64),
             address: at.to_string(),
             promotion: (letter != 'L').then(|| Promotion {
                 config_file: "broker.conf".to_string(),
@@ -99,6 +100,10 @@ mod tests {
                 blocker: "bBEx".contains(letter).then(String::new),
                 can_be_accepted: "bBE".contains(letter),
             }),
+            log: LogReport {
+                appended: (letter != 'E').then_some(at as u64),
+                ..LogReport::default()
+            },
             ..NodeReport::default()
         };
         letters.char_indices().map(report).collect()

@@ -9,7 +9,8 @@ use quorumlog_api::{
     ClientRequest, ClientResponse, Failure, NodeReportRequest, Reason, RequestKind, reasons,
 };
 use quorumlog_client::status::{
-    self, FIELD, GroupReport, Member, NodeReport, Promotion, Replica, RetentionLimits,
+    self, DeletionReport, DiskReport, FIELD, GroupReport, LeaderReport, LinkReport, LogReport,
+    Member, NodeReport, ProgramReport, Promotion, Replica, RetentionLimits, TrafficReport,
     backup_warnings, settings,
 };
 use quorumlog_config::{Config, standby_broker_id};
@@ -93,39 +94,13 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
     let verdict = routing.verdict();
     let speeds = routing.group.speeds();
     let dead_letters = node.store.dead_letter_counts();
+    let base = with_placement(node, of_process(&node.config, &routing.group, &status));
     let mut report = NodeReport {
         label: routing.names.of(status.node),
-        web: metrics.map(|metrics| metrics.address.to_string()),
-        started_ms: node.boot_ms,
-        clock_skew_ms: routing.clock.skew_ms(),
         serves_reads: verdict.serves_reads(routing.freshness(), leads),
         ready: verdict.has_caught_up,
-        // A leader that has just been killed is still active for one lease, but has no connection.
-        active_leader: connectivity
-            .bypassing_leader()
-            .or(connectivity
-                .active_leader()
-                .filter(|leader| connectivity.callers().contains(leader)))
-            .map(|leader| routing.names.of(leader)),
         is_left_behind: verdict.local_reads.is_err(),
-        has_write_stream: routing.has_pass(),
-        lacks_slaves: routing.acks.lacks_slaves(),
-        replicas,
-        dead_letters: dead_letters.iter().map(|(_, count)| count).sum(),
-        dead_letter_groups: dead_letters.len() as u64,
-        deletes_forcibly: warnings::deletes_forcibly(node),
-        deletion_effect: node.retention.deletion_effect(),
-        protection: node.retention.protection_report(),
-        space_advice: node.retention.space_advice(),
-        messages_in: node.store.stored_total().count.messages,
-        messages_out: node.traffic.served_total().messages,
-        refused: routing.stats.send_results.failures(),
-        outages: routing.downtime.outages(),
         master_slave: node.config.is_master_slave(),
-        in_sync: leads.then(|| routing.acks.in_sync().len()),
-        send_results: send_results
-            .map(|(name, count)| (name.into(), count))
-            .collect(),
         send_latency_us: metrics
             .map(|metrics| metrics.send_latencies())
             .unwrap_or_default(),
@@ -138,18 +113,61 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
             .map(|now| promotion(node, now)),
         group_address: node.address_watch.report(&node.config),
         settings: node.live().compared_values(),
-        retention: Some(RetentionLimits::of(&node.config.retention)),
         backup: node.backup.lock().clone(),
         backup_host: node.backup_host.lock().clone(),
         certificate_expiry_seconds: node.certificate_expiry_seconds(),
         total_replicas: node.config.acks.total,
-        output_bytes_per_second: speeds.output,
-        has_slow_disk: speeds.has_slow_disk,
-        forwards_slowly: routing.forwards_slowly(),
-        has_given_way: routing.group.has_given_way(),
         forks: divergence::forks(node),
         digests: node.store.recent_digests(),
-        ..with_placement(node, of_process(&node.config, &routing.group, &status))
+        program: ProgramReport {
+            web: metrics.map(|metrics| metrics.address.to_string()),
+            started_ms: node.boot_ms,
+            clock_skew_ms: routing.clock.skew_ms(),
+            ..base.program
+        },
+        links: LinkReport {
+            // A leader that has just been killed is still active for one lease, but has no connection.
+            active_leader: connectivity
+                .bypassing_leader()
+                .or(connectivity
+                    .active_leader()
+                    .filter(|leader| connectivity.callers().contains(leader)))
+                .map(|leader| routing.names.of(leader)),
+            has_write_stream: routing.has_pass(),
+            forwards_slowly: routing.forwards_slowly(),
+            has_given_way: routing.group.has_given_way(),
+            ..base.links
+        },
+        leading: LeaderReport {
+            lacks_slaves: routing.acks.lacks_slaves(),
+            replicas,
+            in_sync: leads.then(|| routing.acks.in_sync().len()),
+            ..base.leading
+        },
+        deletion: DeletionReport {
+            dead_letters: dead_letters.iter().map(|(_, count)| count).sum(),
+            dead_letter_groups: dead_letters.len() as u64,
+            deletes_forcibly: warnings::deletes_forcibly(node),
+            deletion_effect: node.retention.deletion_effect(),
+            protection: node.retention.protection_report(),
+            space_advice: node.retention.space_advice(),
+            retention: Some(RetentionLimits::of(&node.config.retention)),
+        },
+        traffic: TrafficReport {
+            messages_in: node.store.stored_total().count.messages,
+            messages_out: node.traffic.served_total().messages,
+            refused: routing.stats.send_results.failures(),
+            outages: routing.downtime.outages(),
+            send_results: send_results
+                .map(|(name, count)| (name.into(), count))
+                .collect(),
+            output_bytes_per_second: speeds.output,
+        },
+        disk: DiskReport {
+            has_slow_disk: speeds.has_slow_disk,
+            ..base.disk
+        },
+        ..base
     };
     report.not_ready = verdict.writes.err().map(|why| report.record(why.coded()));
     add_findings(node, standing, &mut report);
@@ -159,14 +177,14 @@ pub async fn of_node(node: &Reporting) -> NodeReport {
 /// Adds the refusal, the warnings and the conflicts, each with its code.
 fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeReport) {
     if report.leads() {
-        report.refuses = refusal(node).map(|why| report.record(why));
+        report.leading.refuses = refusal(node).map(|why| report.record(why));
     }
     let mut warnings = warnings::of_node(node, report.leads());
     warnings.extend(warnings::of_retention(report));
-    warnings.extend(report.replicas.iter().filter_map(backlog::warning));
+    warnings.extend(report.leading.replicas.iter().filter_map(backlog::warning));
     warnings.extend(warnings::of_conflicts(node.clients.filter_conflicts(None)));
     warnings.extend(backup_warnings(report));
-    warnings.extend(report.has_given_way.then(reasons::gave_way));
+    warnings.extend(report.links.has_given_way.then(reasons::gave_way));
     report.warnings = warnings.into_iter().map(|why| report.record(why)).collect();
     let conflicts = conflicts(node, standing).into_iter();
     report.conflicts = conflicts.map(|why| report.record(why)).collect();
@@ -181,7 +199,8 @@ fn add_findings(node: &Reporting, standing: Option<Standing>, report: &mut NodeR
 fn with_placement(node: &Reporting, mut report: NodeReport) -> NodeReport {
     if report.leads() {
         let status = node.placement.read().clone();
-        (report.preferred_leaders, report.placement) = (status.preferred, status.obstacle);
+        (report.leading.preferred_leaders, report.leading.placement) =
+            (status.preferred, status.obstacle);
     }
     let maintenance = maintenance(node);
     let client = node
@@ -234,6 +253,7 @@ fn conflicts(node: &Reporting, standing: Option<Standing>) -> Vec<Reason> {
 /// Returns a report with only the fields that need no replicated state.
 pub(super) fn of_process(config: &Config, group: &Group, status: &Status) -> NodeReport {
     let (leads, connectivity) = (status.role == Role::Leader, group.connectivity());
+    let base = of_raft(status);
     NodeReport {
         address: config.address(),
         broker_name: Some(config.broker_name.clone()),
@@ -241,21 +261,30 @@ pub(super) fn of_process(config: &Config, group: &Group, status: &Status) -> Nod
         broker_id: if leads { 0 } else { config.broker_id() },
         mode: config.mode(leads),
         reasons: vec![config.coded_mode(leads)],
-        version: env!("CARGO_PKG_VERSION").to_string(),
-        format_level: group.level().0,
-        format_level_max: group.level_max().0,
-        format_level_required: group.level_required().0,
-        process: process_id(),
-        now_ms: group.env().clock.wall_ms(),
-        reaches: connectivity.reached_peers().into_iter().map(name).collect(),
-        callers: connectivity.callers().into_iter().map(name).collect(),
         configured_peers: group.configured_peers().into_iter().map(name).collect(),
-        lacks_inodes: group.lacks_inodes(),
-        damaged_segments: group.reader().damaged_segments() as u64,
-        damage: group.reader().damage(),
         needs_resync: group.needs_resync(),
         election_obstacle: group.election_obstacle(),
-        ..of_raft(status)
+        program: ProgramReport {
+            version: env!("CARGO_PKG_VERSION").to_string(),
+            format_level: group.level().0,
+            format_level_max: group.level_max().0,
+            format_level_required: group.level_required().0,
+            process: process_id(),
+            now_ms: group.env().clock.wall_ms(),
+            ..base.program
+        },
+        links: LinkReport {
+            reaches: connectivity.reached_peers().into_iter().map(name).collect(),
+            callers: connectivity.callers().into_iter().map(name).collect(),
+            ..base.links
+        },
+        disk: DiskReport {
+            lacks_inodes: group.lacks_inodes(),
+            damaged_segments: group.reader().damaged_segments() as u64,
+            damage: group.reader().damage(),
+            ..base.disk
+        },
+        ..base
     }
 }
 
@@ -268,23 +297,31 @@ fn of_raft(status: &Status) -> NodeReport {
         term: status.term,
         epoch: epoch_of(status.term),
         leader: status.leader.map(name),
-        first_position: status.first_position,
-        applied_position: status.applied_position,
-        durable_position: status.durable_position,
-        end_position: status.end_position,
-        disk_free: status.disk_free,
-        disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
-        disk_full: status.disk_full,
-        lease_left_ms: status
-            .since_quorum
-            .map(|since| status.lease.saturating_sub(since).as_millis() as u64),
         group: status.group.clone(),
-        appended: status.appended,
-        durable: status.durable,
-        committed: status.committed,
-        applied: status.applied,
         lease_ms: status.lease.as_millis() as u64,
-        since_quorum_ms: status.since_quorum.map(|since| since.as_millis() as u64),
+        log: LogReport {
+            first_position: status.first_position,
+            applied_position: status.applied_position,
+            durable_position: status.durable_position,
+            end_position: status.end_position,
+            appended: status.appended,
+            durable: status.durable,
+            committed: status.committed,
+            applied: status.applied,
+        },
+        disk: DiskReport {
+            disk_free: status.disk_free,
+            disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
+            disk_full: status.disk_full,
+            ..DiskReport::default()
+        },
+        leading: LeaderReport {
+            lease_left_ms: status
+                .since_quorum
+                .map(|since| status.lease.saturating_sub(since).as_millis() as u64),
+            since_quorum_ms: status.since_quorum.map(|since| since.as_millis() as u64),
+            ..LeaderReport::default()
+        },
         ..NodeReport::default()
     }
 }
@@ -377,8 +414,11 @@ pub(super) fn collect(responses: Vec<ClientResponse>, own: NodeReport) -> Vec<No
     let mut reports: Vec<NodeReport> = others.collect();
     // A witness does not know group wall time, so its clock is compared with this node's clock.
     for report in reports.iter_mut().filter(|report| report.witness.is_some()) {
-        let ahead_ms = report.now_ms.saturating_sub(own.now_ms);
-        report.clock_skew_ms = own.clock_skew_ms.map(|ms| ms.saturating_add(ahead_ms));
+        let ahead_ms = report.program.now_ms.saturating_sub(own.program.now_ms);
+        report.program.clock_skew_ms = own
+            .program
+            .clock_skew_ms
+            .map(|ms| ms.saturating_add(ahead_ms));
     }
     reports.push(own);
     reports
@@ -404,7 +444,7 @@ pub(super) fn of_members(
         .chain([group.node()])
         .collect();
     let with_state = reports.iter().filter(|report| report.witness.is_none());
-    let newest = with_state.max_by_key(|report| report.applied);
+    let newest = with_state.max_by_key(|report| report.log.applied);
     let member = |id: NodeId| {
         let report = reports.iter().find(|report| report.name == name(id));
         let votes = view.voters.contains(&id);

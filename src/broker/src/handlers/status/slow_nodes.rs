@@ -9,7 +9,7 @@ use quorumlog_raft::thresholds::{SUPPORTED_RATE, WAIT_MAX};
 
 /// Returns the replicas of the main site whose speed `leader` knows.
 fn measured(leader: &NodeReport) -> impl Iterator<Item = &Replica> + Clone {
-    let replicas = leader.replicas.iter();
+    let replicas = leader.leading.replicas.iter();
     replicas.filter(|replica| replica.wait_ms.is_some() && !replica.is_remote)
 }
 
@@ -32,7 +32,7 @@ pub(super) fn amend(health: &mut Health, members: &[Member]) {
     let Some(leader) = leader(members) else {
         return;
     };
-    if leader.has_slow_disk {
+    if leader.disk.has_slow_disk {
         health.degrade(reasons::slow_disk(&leader.label));
         health.advise(reasons::check_slow_disk(&leader.label));
     }
@@ -56,11 +56,11 @@ pub(super) fn amend(health: &mut Health, members: &[Member]) {
         }
         _ if !awaited.0.is_empty() => health.mention(reasons::sends_wait(&awaited)),
         // A flood also delays the forwarded sends.
-        _ if leader.output_bytes_per_second >= SUPPORTED_RATE => {}
+        _ if leader.traffic.output_bytes_per_second >= SUPPORTED_RATE => {}
         _ => findings.extend(
             reports(members)
-                .filter(|own| own.forwards_slowly)
-                .map(|own| match own.has_given_way {
+                .filter(|own| own.links.forwards_slowly)
+                .map(|own| match own.links.has_given_way {
                     true => reasons::slow_nodes(Names(vec![own.label.clone()])),
                     false => reasons::slow_link(&own.label, &leader.label),
                 }),

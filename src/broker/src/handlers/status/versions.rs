@@ -20,7 +20,8 @@ use crate::routing::PEER_QUERY_TIMEOUT;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 fn finding(member: &NodeReport) -> Option<Reason> {
-    is_too_old(&member.version).then(|| reasons::version_too_old(&member.label, &member.version))
+    is_too_old(&member.program.version)
+        .then(|| reasons::version_too_old(&member.label, &member.program.version))
 }
 
 /// Adds the findings to the report of a group.

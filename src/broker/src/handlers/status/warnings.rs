@@ -50,10 +50,10 @@ pub(super) fn of_node(node: &Context, leads: bool) -> Vec<Reason> {
 /// Returns the findings that keep retention from freeing space, or from keeping messages.
 pub(super) fn of_retention(report: &NodeReport) -> Vec<Reason> {
     let mut warnings = Vec::new();
-    if report.deletion_effect == DeletionEffect::FreesNothing {
+    if report.deletion.deletion_effect == DeletionEffect::FreesNothing {
         warnings.push(reasons::deletion_frees_nothing());
     }
-    let protection = &report.protection;
+    let protection = &report.deletion.protection;
     if report.leads() {
         warnings.extend(of_holders(protection));
     }
@@ -135,7 +135,10 @@ pub(super) fn deletes_forcibly(node: &Context) -> bool {
 
 /// Adds forced deletion to a verdict.
 pub(super) fn amend(mut health: Health, reports: &[NodeReport]) -> Health {
-    if reports.iter().any(|report| report.deletes_forcibly) {
+    if reports
+        .iter()
+        .any(|report| report.deletion.deletes_forcibly)
+    {
         health.degrade(reasons::forced_deletion());
         health.advise(reasons::end_forced_deletion());
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorumlog_api::{ClientRequest, Failure, NodeReportRequest};
-use quorumlog_client::status::{GroupReport, NodeReport, Tail};
+use quorumlog_client::status::{GroupReport, NodeReport, ProgramReport, Tail};
 use quorumlog_config::Config;
 use quorumlog_limits::Limits;
 use quorumlog_protocol::body::runtime_info;
@@ -103,10 +103,9 @@ impl Witness {
             false => self.group.disk_available(),
         };
         let (sizes, segment_bytes) = (self.sizes.lock(), self.config.segment_bytes);
+        let base = report::of_process(&self.config, &self.group, &status);
         NodeReport {
             label: NodeName(status.node).to_string(),
-            web: self.web.get().map(ToString::to_string),
-            started_ms: self.boot_ms,
             settings: self.loaded.borrow().compared_values(),
             ready: has_caught_up(status.ready, self.group.progress(), false),
             witness: Some(Tail {
@@ -115,7 +114,12 @@ impl Witness {
                 seconds_left: seconds_left(&sizes, segment_bytes, available_bytes),
                 is_passing,
             }),
-            ..report::of_process(&self.config, &self.group, &status)
+            program: ProgramReport {
+                web: self.web.get().map(ToString::to_string),
+                started_ms: self.boot_ms,
+                ..base.program
+            },
+            ..base
         }
     }
 

@@ -216,7 +216,10 @@ impl Summary {
             leads: report.leader.as_ref() == Some(&member.name),
             is_witness: member.is_witness,
             role: member.report.as_ref().map(|node| node.role),
-            web: member.report.as_ref().and_then(|node| node.web.clone()),
+            web: member
+                .report
+                .as_ref()
+                .and_then(|node| node.program.web.clone()),
         };
         let informed = report.leader_report().or(report.own());
         Summary {

@@ -151,7 +151,9 @@ impl Samples {
         if is_first {
             return;
         }
-        let replicas = leader.into_iter().flat_map(|leader| &leader.replicas);
+        let replicas = leader
+            .into_iter()
+            .flat_map(|leader| &leader.leading.replicas);
         let lag = |replica: &Replica| {
             let responds = reports.iter().any(|node| node.name == replica.name);
             replica.lag_bytes.filter(|lag| responds || *lag > 0)
@@ -175,11 +177,20 @@ impl Samples {
 
 impl Counted {
     fn of(report: &NodeReport, at: Instant) -> Counted {
-        let failed = report.refused.iter().map(|refused| refused.count).sum();
+        let failed = report
+            .traffic
+            .refused
+            .iter()
+            .map(|refused| refused.count)
+            .sum();
         Counted {
             at,
-            started_ms: report.started_ms,
-            counts: [report.messages_in, report.messages_out, failed],
+            started_ms: report.program.started_ms,
+            counts: [
+                report.traffic.messages_in,
+                report.traffic.messages_out,
+                failed,
+            ],
             latencies: report.send_latency_us.clone(),
         }
     }
@@ -211,6 +222,8 @@ fn percentile(histogram: &BTreeMap<u64, u64>, percent: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use quorumlog_client::status::{ProgramReport, TrafficReport};
+
     use super::*;
 
     #[test]
@@ -220,9 +233,15 @@ mod tests {
             // The sends of node 0 take 100 µs, and those of node 1 take 200 µs.
             let report = |(node, count): (u64, &u64)| NodeReport {
                 name: node.to_string(),
-                started_ms: i64::from(*count == 8),
-                messages_in: *count,
                 send_latency_us: [(100 * (node + 1), *count)].into(),
+                program: ProgramReport {
+                    started_ms: i64::from(*count == 8),
+                    ..ProgramReport::default()
+                },
+                traffic: TrafficReport {
+                    messages_in: *count,
+                    ..TrafficReport::default()
+                },
                 ..NodeReport::default()
             };
             let reports: Vec<_> = (0..).zip(counts).map(report).collect();

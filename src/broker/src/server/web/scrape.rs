@@ -276,22 +276,35 @@ impl Scraper {
 
 /// Exports the metrics that both data nodes and witnesses have.
 fn every_role(out: &mut Series, report: &NodeReport) {
-    out.put("quorumlog_build_info", &[("version", &report.version)], 1.0);
-    let started_seconds = report.started_ms as f64 / 1000.0;
+    out.put(
+        "quorumlog_build_info",
+        &[("version", &report.program.version)],
+        1.0,
+    );
+    let started_seconds = report.program.started_ms as f64 / 1000.0;
     out.put("quorumlog_start_time_seconds", &[], started_seconds);
     for (name, value) in [
         ("quorumlog_term", report.term),
-        ("quorumlog_format_level", report.format_level.into()),
-        ("quorumlog_format_level_max", report.format_level_max.into()),
-        ("quorumlog_log_first_position_bytes", report.first_position),
-        ("quorumlog_log_end_position_bytes", report.end_position),
-        ("quorumlog_disk_free_bytes", report.disk_free),
-        ("quorumlog_disk_full", report.disk_full.into()),
-        ("quorumlog_log_damaged_segments", report.damaged_segments),
+        ("quorumlog_format_level", report.program.format_level.into()),
+        (
+            "quorumlog_format_level_max",
+            report.program.format_level_max.into(),
+        ),
+        (
+            "quorumlog_log_first_position_bytes",
+            report.log.first_position,
+        ),
+        ("quorumlog_log_end_position_bytes", report.log.end_position),
+        ("quorumlog_disk_free_bytes", report.disk.disk_free),
+        ("quorumlog_disk_full", report.disk.disk_full.into()),
+        (
+            "quorumlog_log_damaged_segments",
+            report.disk.damaged_segments,
+        ),
     ] {
         out.put(name, &[], value as f64);
     }
-    if let Some(size) = report.disk_bytes {
+    if let Some(size) = report.disk.disk_bytes {
         out.put("quorumlog_disk_size_bytes", &[], size as f64);
     }
 }
@@ -332,8 +345,8 @@ fn group_address(out: &mut Series, report: &NodeReport) {
 
 fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
     let leads = report.leads();
-    let has_leader =
-        report.lease_left_ms > Some(0) || (!leads && node.routing.leadership().leader().is_some());
+    let has_leader = report.leading.lease_left_ms > Some(0)
+        || (!leads && node.routing.leadership().leader().is_some());
     for (name, value) in [
         ("quorumlog_has_leader", has_leader.into()),
         ("quorumlog_is_leader", leads.into()),
@@ -345,7 +358,7 @@ fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
     ] {
         out.put(name, &[], value);
     }
-    if let Some(outages) = report.outages {
+    if let Some(outages) = report.traffic.outages {
         for (name, ms) in [
             ("quorumlog_unwritable_seconds_total", outages.total_ms),
             ("quorumlog_last_outage_seconds", outages.last_ms),
@@ -364,14 +377,14 @@ fn node_label<'a>(report: &NodeReport, name: &'a str, address: Option<&'a String
 }
 
 fn sends(out: &mut Series, report: &NodeReport) {
-    for (result, count) in &report.send_results {
+    for (result, count) in &report.traffic.send_results {
         out.put(
             "quorumlog_sends_total",
             &[("result", result)],
             *count as f64,
         );
     }
-    for failed in &report.refused {
+    for failed in &report.traffic.refused {
         let name = if failed.may_be_stored {
             "quorumlog_writes_unknown_total"
         } else {
@@ -461,13 +474,17 @@ fn security(out: &mut Series, tls: &Acceptor) {
 }
 
 fn replicas(out: &mut Series, report: &NodeReport) {
-    let in_sync = report.replicas.iter().filter(|replica| replica.in_sync);
+    let in_sync = report
+        .leading
+        .replicas
+        .iter()
+        .filter(|replica| replica.in_sync);
     let (all, in_sync) = (report.intended_replicas(), 1 + in_sync.count());
     out.put("quorumlog_replicas", &[], all as f64);
     out.put("quorumlog_replicas_in_sync", &[], in_sync as f64);
-    let lease_seconds = report.lease_left_ms.unwrap_or(0) as f64 / 1000.0;
+    let lease_seconds = report.leading.lease_left_ms.unwrap_or(0) as f64 / 1000.0;
     out.put("quorumlog_lease_left_seconds", &[], lease_seconds);
-    for replica in &report.replicas {
+    for replica in &report.leading.replicas {
         let labels = &[(
             "replica",
             node_label(report, &replica.name, replica.address.as_ref()),
@@ -495,7 +512,7 @@ fn replicas(out: &mut Series, report: &NodeReport) {
 }
 
 fn protection(out: &mut Series, report: &NodeReport) {
-    let found = &report.protection;
+    let found = &report.deletion.protection;
     let works = found.broadcasting.is_empty();
     out.put("quorumlog_protection_incomplete", &[], (!works).into());
     if !report.leads() {
@@ -551,12 +568,15 @@ fn consumers(out: &mut Series, node: &Node, named_max: usize) {
 
 fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
     let (topics, groups) = node.store.topic_and_group_count();
-    let frees_nothing = report.deletion_effect == DeletionEffect::FreesNothing;
+    let frees_nothing = report.deletion.deletion_effect == DeletionEffect::FreesNothing;
     for (name, value) in [
         ("rocketmq_broker_permission", node.live().permission.into()),
         ("rocketmq_topic_number", topics as u64),
         ("rocketmq_consumer_group_number", groups as u64),
-        ("quorumlog_forced_deletion", report.deletes_forcibly.into()),
+        (
+            "quorumlog_forced_deletion",
+            report.deletion.deletes_forcibly.into(),
+        ),
         ("quorumlog_deletion_frees_nothing", frees_nothing.into()),
         (
             "quorumlog_key_index_backlog_segments",
@@ -569,13 +589,14 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
     ] {
         out.put(name, &[], value as f64);
     }
-    if let Some(size) = report.disk_bytes {
-        let used = size.saturating_sub(report.disk_free);
+    if let Some(size) = report.disk.disk_bytes {
+        let used = size.saturating_sub(report.disk.disk_free);
         out.put("rocketmq_storage_size_bytes", STORAGE, used as f64);
     }
     let mut put = out.with(STORAGE);
-    let behind = |position| report.end_position.saturating_sub(position) as i64;
-    let [unflushed, unapplied] = [report.durable_position, report.applied_position].map(behind);
+    let behind = |position| report.log.end_position.saturating_sub(position) as i64;
+    let [unflushed, unapplied] =
+        [report.log.durable_position, report.log.applied_position].map(behind);
     put("rocketmq_storage_flush_behind_bytes", unflushed);
     put("rocketmq_storage_dispatch_behind_bytes", unapplied);
     if let Ok(oldest) = node.store.earliest_store_time() {

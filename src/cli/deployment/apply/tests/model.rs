@@ -5,7 +5,10 @@ use std::time::{Duration, SystemTime};
 
 use quorumlog_client::ClientError;
 use quorumlog_client::status::placement::may_stop;
-use quorumlog_client::status::{GroupReport, Member, NodeReport, RetentionLimits, State};
+use quorumlog_client::status::{
+    DeletionReport, DiskReport, GroupReport, LeaderReport, LinkReport, Member, NodeReport,
+    ProgramReport, RetentionLimits, State,
+};
 use quorumlog_client::tls::Validity;
 use quorumlog_config::Config;
 use quorumlog_config::live::Values;
@@ -321,23 +324,38 @@ impl Model {
                     Role::Follower
                 },
                 ready: true,
-                version: program_version(process.version.as_deref().unwrap_or_default()),
-                has_write_stream: true,
-                disk_full: self.is_full(&group.voters[name]),
-                refuses: self
-                    .is_full(&group.voters[name])
-                    .then(|| "disk full".into()),
-                deletes_forcibly: self.deletes_forcibly,
-                retention: self.deletes_forcibly.then_some(RetentionLimits {
-                    force_enabled: true,
-                    ..RetentionLimits::KEEP_ALL
-                }),
-                since_quorum_ms: Some(0),
-                reaches: self.running(group).into_iter().cloned().collect(),
-                replicas: group.voters.keys().map(replica).collect(),
                 maintenance: group.maintenance.iter().map(since).collect(),
                 settings: process.settings.clone(),
                 configured_peers: process.config.group.names.values().cloned().collect(),
+                program: ProgramReport {
+                    version: program_version(process.version.as_deref().unwrap_or_default()),
+                    ..ProgramReport::default()
+                },
+                links: LinkReport {
+                    has_write_stream: true,
+                    reaches: self.running(group).into_iter().cloned().collect(),
+                    ..LinkReport::default()
+                },
+                disk: DiskReport {
+                    disk_full: self.is_full(&group.voters[name]),
+                    ..DiskReport::default()
+                },
+                leading: LeaderReport {
+                    refuses: self
+                        .is_full(&group.voters[name])
+                        .then(|| "disk full".into()),
+                    since_quorum_ms: Some(0),
+                    replicas: group.voters.keys().map(replica).collect(),
+                    ..LeaderReport::default()
+                },
+                deletion: DeletionReport {
+                    deletes_forcibly: self.deletes_forcibly,
+                    retention: self.deletes_forcibly.then_some(RetentionLimits {
+                        force_enabled: true,
+                        ..RetentionLimits::KEEP_ALL
+                    }),
+                    ..DeletionReport::default()
+                },
                 ..NodeReport::default()
             });
         Member {

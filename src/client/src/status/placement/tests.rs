@@ -4,6 +4,7 @@ use quorumlog_raft::Role;
 
 use super::*;
 use crate::status::reports::Replica;
+use crate::status::{DiskReport, LeaderReport, LinkReport};
 
 /// Builds a group with one word per node. The letters mean: `L` leader, `f` follower, `s` no voter,
 /// `-` unreachable, `m` in maintenance, `d` full disk, `b` behind, `p` replaying, `r` resyncing,
@@ -26,24 +27,33 @@ fn group(text: &str) -> Vec<Member> {
             Role::Follower
         },
         ready: !word.contains('p'),
-        disk_full: word.contains('d'),
         needs_resync: word.contains('r'),
-        since_quorum_ms: Some(word.contains('E').into()),
         copies_min: if word.contains('A') { words.len() } else { 1 },
-        reaches: names(&|to| dials(at, to)),
-        callers: names(&|from| dials(from, at)),
         maintenance: names(&|node| words[node].contains('m'))
             .into_iter()
             .map(|name| (name, if word.contains('N') { 500 } else { 35_000 }))
             .collect(),
-        replicas: names(&|node| !words[node].contains('b'))
-            .into_iter()
-            .map(|name| Replica {
-                name,
-                in_sync: true,
-                ..Replica::default()
-            })
-            .collect(),
+        disk: DiskReport {
+            disk_full: word.contains('d'),
+            ..DiskReport::default()
+        },
+        leading: LeaderReport {
+            since_quorum_ms: Some(word.contains('E').into()),
+            replicas: names(&|node| !words[node].contains('b'))
+                .into_iter()
+                .map(|name| Replica {
+                    name,
+                    in_sync: true,
+                    ..Replica::default()
+                })
+                .collect(),
+            ..LeaderReport::default()
+        },
+        links: LinkReport {
+            reaches: names(&|to| dials(at, to)),
+            callers: names(&|from| dials(from, at)),
+            ..LinkReport::default()
+        },
         ..NodeReport::default()
     };
     let member = |(at, word): (usize, &&str)| Member {

@@ -111,7 +111,9 @@ async fn a_clock_step_on_the_witness_fires_no_timer_and_expires_no_segment() {
         assert_eq!(min_offset(&node, TOPIC, 0).await, Ok(0));
         assert_eq!(node.max_offset(TOPIC, 0).await, Ok(1));
         let group = group_report_of(&node).await;
-        let skews = group.reports().filter_map(|report| report.clock_skew_ms);
+        let skews = group
+            .reports()
+            .filter_map(|report| report.program.clock_skew_ms);
         assert!(skews.max() > Some(23 * HOUR_MS), "{}", group.health);
     };
     clocks::set(&clock, 24 * HOUR_MS);

@@ -1,6 +1,8 @@
 use std::collections::BTreeSet;
 
-use quorumlog_client::status::{GroupReport, Replica, Tail};
+use quorumlog_client::status::{
+    DiskReport, GroupReport, LeaderReport, LinkReport, LogReport, ProgramReport, Replica, Tail,
+};
 use quorumlog_raft::Role;
 
 use super::*;
@@ -29,11 +31,7 @@ fn group(letters: &str) -> Vec<Member> {
             name: format!("n{at}"),
             label: format!("n{at}"),
             master_slave: letters.contains('M') || letters == "-s",
-            reaches: running.clone(),
-            lacks_slaves: letter == 'M',
             witness: (letter == 'w').then(Tail::default),
-            first_position: u64::from(letter == 'w'),
-            end_position: u64::from(letter != 'b'),
             role: if letter.is_uppercase() {
                 Role::Leader
             } else {
@@ -41,17 +39,36 @@ fn group(letters: &str) -> Vec<Member> {
             },
             term: u64::from(letter != 'O'),
             ready: letter != 'p',
-            disk_full: letter == 'd',
-            disk_bytes: Some(1 << 30),
             needs_resync: letter == 'r',
-            clock_skew_ms: Some(if letter == 'c' { -5_001 } else { 5_000 }),
-            damaged_segments: u64::from(letter == 'x'),
-            refuses: (letter == 'R').then(|| "of a test".to_string()),
-            replicas: letters
-                .char_indices()
-                .filter(|(other, _)| *other != at)
-                .map(replica)
-                .collect(),
+            links: LinkReport {
+                reaches: running.clone(),
+                ..LinkReport::default()
+            },
+            leading: LeaderReport {
+                lacks_slaves: letter == 'M',
+                refuses: (letter == 'R').then(|| "of a test".to_string()),
+                replicas: letters
+                    .char_indices()
+                    .filter(|(other, _)| *other != at)
+                    .map(replica)
+                    .collect(),
+                ..LeaderReport::default()
+            },
+            log: LogReport {
+                first_position: u64::from(letter == 'w'),
+                end_position: u64::from(letter != 'b'),
+                ..LogReport::default()
+            },
+            disk: DiskReport {
+                disk_full: letter == 'd',
+                disk_bytes: Some(1 << 30),
+                damaged_segments: u64::from(letter == 'x'),
+                ..DiskReport::default()
+            },
+            program: ProgramReport {
+                clock_skew_ms: Some(if letter == 'c' { -5_001 } else { 5_000 }),
+                ..ProgramReport::default()
+            },
             ..NodeReport::default()
         }),
     };
@@ -138,20 +155,20 @@ fn a_refusal_keeps_its_code_unless_an_older_leader_sends_only_the_text() {
     assert_eq!(cause(&members)["code"], "other");
     assert_eq!(cause(&members)["text"], "of a test");
     let leader = members[0].report.as_mut().unwrap();
-    leader.refuses = Some(leader.record(reasons::read_only()));
+    leader.leading.refuses = Some(leader.record(reasons::read_only()));
     assert_eq!(cause(&members)["code"], "read_only");
 }
 
 #[test]
 fn a_witness_that_passes_its_tail_is_no_reason_for_a_recovery() {
     let mut members = group("ffw");
-    members[0].report.as_mut().unwrap().end_position = 400;
+    members[0].report.as_mut().unwrap().log.end_position = 400;
     let receiver = members[1].report.as_mut().unwrap();
     receiver.leader = Some("n2".into());
-    receiver.callers.insert("n2".into());
+    receiver.links.callers.insert("n2".into());
     let witness = members[2].report.as_mut().unwrap();
-    witness.end_position = 501;
-    witness.reaches.clear();
+    witness.log.end_position = 501;
+    witness.links.reaches.clear();
     witness.witness.as_mut().unwrap().is_passing = true;
     let health = assess(&members).to_string();
     assert!(
@@ -167,7 +184,7 @@ fn a_witness_that_passes_its_tail_is_no_reason_for_a_recovery() {
 fn a_remote_replica_degrades_the_group_only_with_a_long_lag() {
     for (lag, state) in [(0.5, State::Healthy), (61.0, State::Degraded)] {
         let mut members = group("Lffb");
-        let remote = &mut members[0].report.as_mut().unwrap().replicas[2];
+        let remote = &mut members[0].report.as_mut().unwrap().leading.replicas[2];
         (remote.is_remote, remote.lag_bytes, remote.lag_seconds) = (true, Some(7), Some(lag));
         let health = assess(&members);
         assert_eq!(health.state, state);
@@ -186,7 +203,7 @@ fn a_remote_replica_with_an_unknown_lag_time_is_judged_by_its_bytes() {
         (None, State::Degraded),
     ] {
         let mut members = group("Lffb");
-        let remote = &mut members[0].report.as_mut().unwrap().replicas[2];
+        let remote = &mut members[0].report.as_mut().unwrap().leading.replicas[2];
         (remote.is_remote, remote.lag_bytes, remote.lag_seconds) = (true, bytes, None);
         let health = assess(&members);
         assert_eq!(health.state, state);
@@ -199,7 +216,13 @@ fn a_follower_that_responds_to_all_nodes_is_not_unreachable() {
     for (reaching, expected) in [(0, true), (1, true), (2, false)] {
         let mut members = group("Lf-");
         for member in &mut members[..reaching] {
-            member.report.as_mut().unwrap().reaches.insert("n2".into());
+            member
+                .report
+                .as_mut()
+                .unwrap()
+                .links
+                .reaches
+                .insert("n2".into());
         }
         let Health { state, summary, .. } = assess(&members);
         assert_eq!(state, State::Degraded);
@@ -221,10 +244,16 @@ fn a_remote_replica_that_responds_to_the_leader_is_not_unreachable() {
         let mut members = group("Lff-");
         members[3].votes = false;
         let leader = members[0].report.as_mut().unwrap();
-        leader.replicas[2].is_remote = true;
-        leader.replicas[2].last_answer_ms = age_ms;
-        leader.reaches.extend(is_reached.then(|| "n3".to_string()));
-        leader.callers.extend(is_calling.then(|| "n3".to_string()));
+        leader.leading.replicas[2].is_remote = true;
+        leader.leading.replicas[2].last_answer_ms = age_ms;
+        leader
+            .links
+            .reaches
+            .extend(is_reached.then(|| "n3".to_string()));
+        leader
+            .links
+            .callers
+            .extend(is_calling.then(|| "n3".to_string()));
         let health = assess(&members);
         assert_eq!(health.state, State::Degraded);
         let summary = health.summary;
@@ -259,8 +288,8 @@ fn a_majority_that_stays_empty_is_not_awaited() {
     ] {
         let mut members = group(letters);
         for own in members.iter_mut().flat_map(|member| &mut member.report) {
-            own.now_ms = uptime_ms;
-            own.appended = (!own.needs_resync).then_some(7);
+            own.program.now_ms = uptime_ms;
+            own.log.appended = (!own.needs_resync).then_some(7);
         }
         let sentence = assess(&members).to_string();
         let is_futile = sentence.contains("n1 and n2 have lost their data");
@@ -296,7 +325,7 @@ fn a_voter_can_be_spared_only_while_all_voters_are_in_sync_and_connected() {
         assert!(!spares(group(letters)), "{letters}");
     }
     let (mut cut, mut maintained) = (group("Lff"), group("Lff"));
-    cut[1].report.as_mut().unwrap().reaches.remove("n2");
+    cut[1].report.as_mut().unwrap().links.reaches.remove("n2");
     maintained[2].in_maintenance = true;
     assert!(!spares(cut) && !spares(maintained));
 }
@@ -307,7 +336,12 @@ fn a_node_is_bypassed_only_if_a_peer_names_a_leader_that_it_does_not_follow() {
         assert!(!report_of(group(letters)).is_bypassed(), "{letters}");
     }
     let mut cut_from_leader = group("-ff");
-    cut_from_leader[2].report.as_mut().unwrap().active_leader = Some("n0".into());
+    cut_from_leader[2]
+        .report
+        .as_mut()
+        .unwrap()
+        .links
+        .active_leader = Some("n0".into());
     assert!(report_of(cut_from_leader).is_bypassed());
 }
 
@@ -349,7 +383,7 @@ fn the_verdict_blames_the_slow_end_of_the_links() {
     ] {
         let mut members = group(letters);
         let leader = members[0].report.as_mut().unwrap();
-        for (replica, letter) in leader.replicas.iter_mut().zip(speeds.chars()) {
+        for (replica, letter) in leader.leading.replicas.iter_mut().zip(speeds.chars()) {
             replica.label = replica.name.clone();
             replica.is_slow = "ld".contains(letter);
             replica.is_awaited = letter == 'w';
@@ -369,7 +403,11 @@ fn the_verdict_blames_the_slow_end_of_the_links() {
 fn a_master_counts_the_slaves_that_have_never_joined() {
     let mut members = group("L");
     let master = members[0].report.as_mut().unwrap();
-    (master.master_slave, master.total_replicas, master.in_sync) = (true, 3, Some(1));
+    (
+        master.master_slave,
+        master.total_replicas,
+        master.leading.in_sync,
+    ) = (true, 3, Some(1));
     assert_eq!(master.intended_replicas(), 3);
     let expected = "degraded: n0 accepts writes, 1 of 3 in sync; totalReplicas expects 2 more \
                     slave(s); new messages have only one copy";
