@@ -48,7 +48,7 @@ impl Node {
         Node {
             produce: Produce::new(shared(), clients.clone(), pending.clone()).into(),
             pull: Pulls::new(shared(), clients.clone(), naming.clone(), retention.clone()).into(),
-            pop: Pops::new(shared(), clients.clone()).into(),
+            pop: Pops::new(shared(), clients.clone(), retention.clone()).into(),
             admin: Admin::new(
                 shared(),
                 clients.clone(),

@@ -198,13 +198,18 @@ impl Context {
             .await
     }
 
-    /// Notes whether a group starts at the end of a topic, if it has no offset there yet.
-    pub(crate) fn note_beginning(&self, group: &str, topic: &str, is_at_end: impl Fn() -> bool) {
+    /// Notes the beginning of a group that has no offset in a topic yet. `age` returns how long ago
+    /// it started at the end, or `None` if it may want older messages.
+    pub(crate) fn note_beginning(
+        &self,
+        group: &str,
+        topic: &str,
+        age: impl Fn() -> Option<Duration>,
+    ) {
         if !self.store.has_offsets(group, topic) {
-            let beginning = is_at_end().then(|| Beginning {
-                at: Instant::now(),
-                position: self.routing.applied_point().position,
-            });
+            let position = self.routing.applied_point().position;
+            let at = age().and_then(|age| Instant::now().checked_sub(age));
+            let beginning = at.map(|at| Beginning { at, position });
             self.beginnings.lock().set(topic, group, beginning);
         }
     }

@@ -48,7 +48,7 @@ use crate::handlers::context::memory::{is_young, recent_bytes};
 use crate::handlers::context::{Proposing, QueueRead, Unserved};
 use crate::handlers::pull::read::TIME_LIMIT;
 use crate::handlers::pull::rules::{check_access, check_queue};
-use crate::handlers::retention::offsets;
+use crate::handlers::retention::{new_topics, offsets};
 use crate::routing::endpoint::{Audience, Endpoint, client, needs};
 use crate::routing::proposer::Proposer;
 use crate::routing::request::Request;
@@ -543,6 +543,11 @@ impl<'a> Plan<'a> {
             // A full disk must not stop the pop, and the next pop tries again.
             _ = raised.inspect_err(|error| tracing::debug!(%error, "cannot raise an offset"));
         }
+        let recent = recent_bytes(&self.node.config);
+        let is_old = |queue| !is_young(store, topic, queue, recent);
+        if !start_at_first && !store.has_offsets(group, topic) && self.queues.clone().any(is_old) {
+            new_topics::first_answers(&self.node.retention).await;
+        }
         let new = self.queues.clone().filter(|&queue| {
             let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
             store
@@ -552,7 +557,7 @@ impl<'a> Plan<'a> {
         let first_offset = |queue| {
             let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
             let takes_all = start_at_first
-                || is_young(store, topic, queue, recent_bytes(&self.node.config))
+                || !is_old(queue)
                 || is_dlq_topic(topic)
                 || store.keeps_unread(group, topic);
             (queue, if takes_all { min } else { min.max(end - 1) })
@@ -565,7 +570,8 @@ impl<'a> Plan<'a> {
                 .node
                 .charge_offsets(self.request, group, topic, &queues)
                 .map_err(|exceeded| no_room_for_offset(self.request, exceeded))?;
-            self.node.note_beginning(group, topic, || !start_at_first);
+            let age = || (!start_at_first).then_some(Duration::ZERO);
+            self.node.note_beginning(group, topic, age);
             let command = Command::EnsureOffsets {
                 group: group.to_string(),
                 topic: topic.to_string(),

@@ -1,5 +1,7 @@
 //! Commits of consumer offsets.
 
+use std::time::Duration;
+
 use quorumlog_api::{Cause, ClientResponse, CommitOffsetRequest, Failure, Outcome};
 #[cfg(feature = "sabotage")]
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -56,9 +58,9 @@ fn commit(
         node.store.apply_locally(command);
         return Ok(ClientResponse::Done.into());
     }
-    let starts_at_end = || first_offset::starts_at_end(node, &args.group);
-    node.note_beginning(&args.group, &args.topic, starts_at_end);
-    let starts = first_offset::other_starts(node, args, request.caller);
+    let age = || first_offset::starts_at_end(node, &args.group).then_some(Duration::ZERO);
+    node.note_beginning(&args.group, &args.topic, age);
+    let starts = first_offset::other_starts(node, args);
     let queues = Vec::from_iter(starts.iter().map(|(queue, _)| *queue).chain([args.queue]));
     let counted = node.charge_offsets(request, &args.group, &args.topic, &queues)?;
     Ok(Prepared::Write(Write {

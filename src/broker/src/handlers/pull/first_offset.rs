@@ -3,15 +3,12 @@
 //! Retention holds a queue from the group's offset on, but a client commits only after it has
 //! consumed something, or after many seconds. Until then, the broker stores the start for it.
 
-use std::time::Duration;
-
-use quorumlog_api::{Caller, ClientRequest, CommitOffsetRequest, PullRequest};
+use quorumlog_api::{ClientRequest, CommitOffsetRequest, PullRequest};
 use quorumlog_protocol::names::{is_retry_topic, is_system_group};
 use quorumlog_store::Command;
 
 use super::{Pulls, offsets, tentative_starts};
 use crate::handlers::clients::registry::Clustering;
-use crate::handlers::retention::starts::PAUSE;
 use crate::routing::request::Request;
 
 /// The ordinals of `CONSUME_FROM_FIRST_OFFSET` and `CONSUME_FROM_TIMESTAMP`.
@@ -74,7 +71,7 @@ pub(super) fn store(node: &Pulls, request: &Request, pull: &PullRequest) {
         // An earlier pull may have left a lower start.
         let is_noted = !members.is_push
             && stored.is_none()
-            && tentative_starts::note(node, commit.clone(), request.caller, Duration::ZERO);
+            && tentative_starts::note(node, commit.clone(), request.caller);
         match (is_noted, members.is_push || store.has_offsets(group, topic)) {
             (_, false) => {}
             (false, true) => node.offsets.commit_first(commit, request.caller),
@@ -110,12 +107,9 @@ pub(crate) fn before_first_commit(node: &Pulls, request: &mut Request) {
 /// Returns the starts of the other queues, if `commit` is the first one of pull consumers that
 /// subscribe to its topic. They may stop before they pull those queues again.
 ///
-/// The end of a queue is only a guess, which waits for the starts that other nodes have seen.
-pub(super) fn other_starts(
-    node: &Pulls,
-    commit: &CommitOffsetRequest,
-    caller: Caller,
-) -> Vec<(i32, i64)> {
+/// A queue with an unknown start gets none. Its consumer may pull at another node, and a Java pull
+/// consumer announces the last offset, whatever its setting is.
+pub(super) fn other_starts(node: &Pulls, commit: &CommitOffsetRequest) -> Vec<(i32, i64)> {
     let (store, group, topic) = (&node.store, &commit.group, &commit.topic);
     if store.has_offsets(group, topic) || store.consumption(group, topic).is_some() {
         return Vec::new();
@@ -133,31 +127,21 @@ pub(super) fn other_starts(
     let of_queue = |queue| {
         let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
         let queried = offsets::queried(node, group, topic, queue);
-        let offset = start(members, queried, end, min)?;
         let seen = node
             .retention
             .tentative_starts()
             .offset(topic, group, queue);
-        if seen.is_none() && queried.is_none() && offset > min {
-            let guess = CommitOffsetRequest {
-                queue,
-                offset: Some(offset),
-                ..commit.clone()
-            };
-            if tentative_starts::note(node, guess, caller, PAUSE) {
-                return None;
-            }
-        }
-        Some((queue, seen.map_or(offset, |seen| seen.clamp(min, end))))
+        let asked = (members.consume_from_where == FROM_FIRST).then_some(min);
+        Some((queue, seen.or(queried).or(asked)?.clamp(min, end)))
     };
     let others = (0..count).filter(|queue| *queue != commit.queue);
     others.filter_map(of_queue).collect()
 }
 
-/// Returns whether the connected members of a group start a queue without an offset at its end.
+/// Returns whether the connected members of a group are known to start a new queue at its end.
 pub(super) fn starts_at_end(node: &Pulls, group: &str) -> bool {
     let members = node.clients.registry().clustering_members(group);
-    members.is_some_and(|members| members.consume_from_where < FROM_FIRST)
+    members.is_some_and(|members| members.is_push && members.consume_from_where < FROM_FIRST)
 }
 
 /// Returns the commands that store `starts` in the queues without an offset. A commit would replace

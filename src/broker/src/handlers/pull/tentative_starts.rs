@@ -24,19 +24,14 @@ pub(super) fn is_current(node: &Context) -> bool {
     !node.routing.is_detached() && node.routing.verdict().local_reads.is_ok()
 }
 
-/// Notes a start, which is not stored within `delay`. Returns whether the table has taken it.
-pub(super) fn note(
-    node: &Pulls,
-    commit: CommitOffsetRequest,
-    caller: Caller,
-    delay: Duration,
-) -> bool {
+/// Notes the start of a pull. Returns whether the table has taken it.
+pub(super) fn note(node: &Pulls, commit: CommitOffsetRequest, caller: Caller) -> bool {
     let (mut starts, now) = (node.retention.tentative_starts(), Instant::now());
     let is_noted = starts.add(Start {
         commit,
         caller,
         pulled_at: now,
-        due: now + delay,
+        due: now,
     });
     if !std::mem::replace(&mut starts.is_watched, true) {
         let watch = watch(

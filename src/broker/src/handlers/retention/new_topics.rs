@@ -32,7 +32,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Retention;
 use super::hindrance::Hindrance;
-use super::offsets::start_at_first;
+use super::offsets::{commit, start_at_first};
 use super::questions::INTERVAL;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
@@ -235,12 +235,17 @@ async fn missing_offsets(
             continue;
         }
         match node.group_or_new(&name) {
-            Ok(group) => writes.push(Write {
-                first: vec![Command::EnsureGroup(group)],
-                // A trim waits for these offsets, so a full disk accepts them.
-                kind: WriteKind::Reclaim,
-                ..start(node, name, topic, queues, since_ms).await?.into()
-            }),
+            Ok(group) => {
+                let mut first = vec![Command::EnsureGroup(group)];
+                first.extend(starts(node, name, topic, queues, since_ms).await?);
+                let last = first.pop().expect("a queue lacks its offset");
+                writes.push(Write {
+                    first,
+                    // A trim waits for these offsets, so a full disk accepts them.
+                    kind: WriteKind::Reclaim,
+                    ..last.into()
+                });
+            }
             Err(_) if !holds(&name) => {}
             Err(_) => hindrance = Some(Hindrance::MissingReader(name, topic.into())),
         }
@@ -248,31 +253,34 @@ async fn missing_offsets(
     Ok((writes, hindrance))
 }
 
-/// Returns the command that starts a reader in `queues`, at the time `since_ms` if there is one.
-async fn start(
+/// Returns the commands that start a reader in `queues`, at the time `since_ms` if there is one.
+async fn starts(
     node: &Retention,
     group: String,
     topic: &str,
     queues: Vec<i32>,
     since_ms: Option<i64>,
-) -> Result<Command, Failure> {
+) -> Result<Vec<Command>, Failure> {
     let Some(since_ms) = since_ms.filter(|_| !node.store.keeps_unread(&group, topic)) else {
-        return Ok(start_at_first(&node.store, &group, topic, queues));
+        return Ok(vec![start_at_first(&node.store, &group, topic, queues)]);
     };
+    // A third broker group may ask this one. A reset would void the record, so these are commits.
+    let age_ms = u64::try_from(node.wall_time_ms().saturating_sub(since_ms)).ok();
+    node.note_beginning(&group, topic, || age_ms.map(Duration::from_millis));
     let (topic, recent) = (topic.to_string(), recent_bytes(&node.config));
     let found = node.blocking(move |store| -> Result<_, StoreError> {
-        let mut offsets = Vec::new();
-        for queue in queues {
+        let position = store.applied_term_and_end().1;
+        let start = |queue| {
             let takes_all = is_young(store, &topic, queue, recent);
             let from_ms = if takes_all { 0 } else { since_ms };
-            offsets.push((queue, store.offset_by_time(&topic, queue, from_ms, false)?));
-        }
-        Ok(Command::ResetOffsets {
-            group,
-            topic,
-            offsets,
-            by_pull: false,
-        })
+            let offset = store.offset_by_time(&topic, queue, from_ms, false)?;
+            Ok(commit(
+                &(group.clone(), topic.clone(), queue),
+                offset,
+                position,
+            ))
+        };
+        queues.into_iter().map(start).collect()
     });
     found.await?.map_err(unreadable)
 }

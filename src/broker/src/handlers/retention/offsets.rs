@@ -198,7 +198,7 @@ fn protected(store: &Store) -> impl Iterator<Item = SubscriptionGroupConfig> {
 }
 
 /// Apply drops this commit if a reset or a deletion follows the position `since`.
-fn commit((group, topic, queue): &Key, offset: i64, since: Position) -> Command {
+pub(super) fn commit((group, topic, queue): &Key, offset: i64, since: Position) -> Command {
     let (group, topic, queue) = (group.clone(), topic.clone(), *queue);
     Command::CommitPulled {
         group,

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 /// A start outlasts the long poll of its pull, and the commit that may follow it.
 const LIFETIME: Duration = Duration::from_secs(30);
-/// The time in which a write settles, and in which each node has written its starts after a commit.
-pub(crate) const PAUSE: Duration = Duration::from_secs(3);
+/// The time after which the write of a start is repeated.
+const PAUSE: Duration = Duration::from_secs(3);
 /// The most queues with a start. A further one gets its offset from a later pull or question.
 const STARTS_MAX: usize = 16 * 1024;
 

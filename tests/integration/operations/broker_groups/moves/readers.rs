@@ -354,15 +354,24 @@ async fn a_new_group_that_could_not_reach_a_broker_group_starts_there_at_its_own
         let pop = pop.with("initMode", 1 - starts_at_first);
         site.old.request(pop).await.unwrap();
     }
+    pull_once(&site.old, "lite", LITE_PULL, 0).await;
+    site.old.commit_offset("lite", TOPIC, 0, 0).await.unwrap();
     let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with("group", "reset");
     let reset = reset.with("topic", TOPIC).with("timestamp", 0);
     call_ok(&site.old, reset.with("isForce", true)).await;
     let unread = put(&site.new, &Message::new(TOPIC, 0, "unread", "body")).await;
+    put(&site.new, &Message::new(TOPIC, 0, "last", "body")).await;
     restart_new(&mut site).await;
-    sleep(Duration::from_secs(3)).await;
+    let pop = Frame::pop("pop", TOPIC, 32, Duration::from_secs(60)).with("initMode", 1);
+    let popped = site.new.request(pop).await.unwrap().popped("pop");
+    assert_eq!(popped.unwrap().len(), 2);
+    // A third broker group would get the same time from this one.
+    let ask = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
+    let ages = json_of(&site.new, ask.with("readers", true)).await["readerAges"].take();
+    assert!(ages["push"].as_u64() > Some(3000), "{ages}");
     for (group, start) in [
+        ("lite", unread - 1),
         ("push", unread),
-        ("pop", unread),
         ("pop-from-first", unread - 1),
         ("reset", unread - 1),
     ] {
