@@ -247,5 +247,6 @@ fn the_leader_with_the_highest_term_is_selected() {
 #[test]
 fn runtime_info_of_a_rocketmq_broker_is_not_a_node_report() {
     assert!(decode(br#"{"table":{"putTps":"0 0 0"}}"#).is_err());
-    assert!(decode(b"[]").is_err());
+    assert!(decode(b"{}").is_err());
+    assert!(serde_json::from_slice::<NodeReport>(b"[]").is_err());
 }

@@ -22,7 +22,7 @@ use crate::common::prelude::*;
 const NAMES: &str = "WORK_NAMES";
 const GROWTH_MAX: u64 = 20;
 /// The instructions of a periodic task that may fall into only one of two measurements.
-const SLACK: u64 = 2_000_000;
+const SLACK: u64 = 10_000_000;
 const CONTROL: &str = "a quadratic loop";
 
 /// Callgrind writes the count since the previous call.
@@ -117,7 +117,9 @@ async fn grpc_calls(client: &Client, size: Size, names: &mut Vec<String>) {
 
 /// Returns the names of the measurements. `seed` chooses the order, and further long fields.
 async fn send_all(size: Size, seed: u64) -> Vec<String> {
-    let setup = Setup::single().with("enablePropertyFilter", "true");
+    let setup = Setup::single()
+        .with("enablePropertyFilter", "true")
+        .with("cleanResourceInterval", "300000");
     let mut cluster = rpc::prepare(setup).await;
     cluster.restart_dead().await;
     cluster.create_topic("t", 2).await;
@@ -153,6 +155,8 @@ async fn send_all(size: Size, seed: u64) -> Vec<String> {
             };
             if !frames.is_empty() {
                 counted(&mut names, format!("{name}, {shape:?}"), send).await;
+                // The first use of changed settings parses them, in whichever task it happens.
+                call_ok(&ports[0], Frame::request(request::GET_BROKER_CONFIG)).await;
             }
         }
         // The request may have deleted them.

@@ -81,8 +81,10 @@ pub(crate) fn admit(
         write.guards.push(admit_hold(node)?);
     }
     // Trims have passed the offsets of a released group, so it would count as abandoned.
-    for topic in node.store.topics_of(name) {
-        if after.is_some() && present.releases(&topic) && !wanted.releases(&topic) {
+    let may_end_release = after.is_some() && !present.released.is_empty();
+    let topics = may_end_release.then(|| node.store.topics_of(name));
+    for topic in topics.unwrap_or_default() {
+        if present.releases(&topic) && !wanted.releases(&topic) {
             let queues = node.store.lag(name, &topic).into_iter();
             let passed = Overtaken {
                 group: name.into(),
