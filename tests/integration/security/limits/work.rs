@@ -18,21 +18,28 @@ use self::shapes::{Shape, Size};
 use crate::common::grpc::{self as rpc, Client};
 use crate::common::prelude::*;
 
-/// The variable with the file in which the counted process names its measurements.
-const NAMES: &str = "WORK_NAMES";
+const TEST: &str = "security::limits::work::the_work_of_each_request_grows_with_its_input";
+/// The variable with the folder of a counted process. Its name is the size.
+const FOLDER: &str = "WORK_FOLDER";
 const GROWTH_MAX: u64 = 20;
 /// The instructions of a periodic task that may fall into only one of two measurements.
 const SLACK: u64 = 10_000_000;
 const CONTROL: &str = "a quadratic loop";
 
-/// Callgrind writes the count since the previous call.
+/// Callgrind discards its count.
+#[inline(never)]
+fn start_of_count() {
+    black_box(1);
+}
+
+/// Callgrind writes its count.
 #[inline(never)]
 fn end_of_count() {
-    black_box(0x5eed);
+    black_box(2);
 }
 
 async fn counted(names: &mut Vec<String>, name: String, work: impl Future<Output = ()>) {
-    end_of_count();
+    start_of_count();
     work.await;
     end_of_count();
     names.push(name);
@@ -179,49 +186,56 @@ async fn send_all(size: Size, seed: u64) -> Vec<String> {
     names
 }
 
+/// Returns the instructions of each measurement, which a process of its own makes.
+fn count(folder: &str) -> Vec<(String, u64)> {
+    std::fs::create_dir_all(folder).unwrap();
+    let status = Command::new("valgrind")
+        .args(["--quiet", "--tool=callgrind", "--trace-children=yes"])
+        .arg("--zero-before=*work::start_of_count")
+        .arg("--dump-before=*work::end_of_count")
+        .arg(format!("--callgrind-out-file={folder}/profile"))
+        .env("GLIBC_TUNABLES", "glibc.cpu.hwcaps=-ERMS,-FSRM")
+        .env(FOLDER, folder)
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", TEST, "--ignored", "--nocapture"])
+        .status();
+    assert!(status.expect("Valgrind is installed").success());
+    let read = |file: &str| std::fs::read_to_string(format!("{folder}/{file}")).unwrap();
+    let total = |(number, name): (usize, &str)| {
+        let text = read(&format!("profile.{number}"));
+        let total = text.lines().find_map(|line| line.strip_prefix("summary: "));
+        (name.into(), total.unwrap().parse().unwrap())
+    };
+    (1..).zip(read("names").lines()).map(total).collect()
+}
+
+async fn run_counted() {
+    let folder = std::env::var(FOLDER).unwrap();
+    let size = match folder.ends_with("large") {
+        true => Size::Large,
+        false => Size::Small,
+    };
+    let seed = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let names = send_all(size, seed).await;
+    std::fs::write(format!("{folder}/names"), names.join("\n")).unwrap();
+}
+
 #[test]
 #[ignore = "needs Valgrind"]
 fn the_work_of_each_request_grows_with_its_input() {
-    let name = "security::limits::work::the_work_of_each_request_grows_with_its_input";
-    if std::env::var_os(NAMES).is_some() {
-        return quorumlog_sim::scripted::test(name, || {
-            Box::pin(async {
-                let seed = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
-                let names = send_all(Size::Small, seed).await;
-                assert_eq!(names, send_all(Size::Large, seed).await);
-                let file = std::env::var(NAMES).unwrap();
-                std::fs::write(file, names.join("\n")).unwrap();
-            })
-        });
+    if std::env::var_os(FOLDER).is_some() {
+        return quorumlog_sim::scripted::test(TEST, || Box::pin(run_counted()));
     }
     // After a failure, the profiles stay for `callgrind_annotate`.
-    let dir = concat!(env!("CARGO_TARGET_TMPDIR"), "/work");
-    _ = std::fs::remove_dir_all(dir);
-    std::fs::create_dir_all(dir).unwrap();
-    let status = Command::new("valgrind")
-        .args(["--quiet", "--tool=callgrind", "--trace-children=yes"])
-        .args(["--dump-before=*work::end_of_count"])
-        .arg(format!("--callgrind-out-file={dir}/profile"))
-        .env("GLIBC_TUNABLES", "glibc.cpu.hwcaps=-ERMS,-FSRM")
-        .env(NAMES, format!("{dir}/names"))
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", name, "--ignored", "--nocapture"])
-        .status();
-    assert!(status.expect("Valgrind is installed").success());
-    let names = std::fs::read_to_string(format!("{dir}/names")).unwrap();
-    let names = Vec::from_iter(names.lines());
-    let count = |profile: usize| -> u64 {
-        let text = std::fs::read_to_string(format!("{dir}/profile.{profile}")).unwrap();
-        let total = text.lines().find_map(|line| line.strip_prefix("summary: "));
-        total.unwrap().parse().unwrap()
-    };
+    let folder = concat!(env!("CARGO_TARGET_TMPDIR"), "/work");
+    _ = std::fs::remove_dir_all(folder);
+    let [small, large] = ["small", "large"].map(|size| count(&format!("{folder}/{size}")));
     let mut grown = Vec::new();
-    for (at, name) in names.iter().enumerate() {
-        let profile = 2 * (names.len() + at + 1);
-        let (small, large) = (count(2 * (at + 1)), count(profile));
-        println!("{name}: {small} and {large} instructions, in profile.{profile}");
-        grown.extend((large > GROWTH_MAX * small + SLACK).then_some(*name));
+    for (number, ((name, small), (same, large))) in (1..).zip(small.into_iter().zip(large)) {
+        assert_eq!(name, same);
+        println!("{name}: {small} and {large} instructions, in profile.{number}");
+        grown.extend((large > GROWTH_MAX * small + SLACK).then_some(name));
     }
     assert_eq!(grown, [CONTROL], "their work grows faster than their input");
-    std::fs::remove_dir_all(dir).unwrap();
+    std::fs::remove_dir_all(folder).unwrap();
 }
