@@ -173,8 +173,9 @@ impl World {
         let (from_ms, settled) = (self.now_ms(), self.counts.get("leader_changes"));
         self.impair(&paths, counted_ms + DEADLINE_MS)?;
         let changes = self.counts.get("leader_changes") - before;
+        // A stall can outlast the election timeout. That leader has not given way, so it may return.
         require(
-            changes < NODES as u64,
+            changes < NODES as u64 + u64::from(self.plan.is_lossy),
             EQUALLY_SLOW,
             format!("{changes} elections"),
         )?;
