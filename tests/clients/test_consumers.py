@@ -126,15 +126,21 @@ def test_a_deployment_that_changes_a_tag_skips_nothing(leaving, groups, out):
     wait_for(lambda: has_conflict(leader), False)
 
 
-@pytest.mark.parametrize("client", ["java", "go"])
-def test_resets_repeat_nothing_behind_a_slow_message(client, groups, out):
-    """The slow messages take 30 s, and the connection is reset every 12 s."""
+def start_behind_relay(groups, out):
+    """Returns a group of one node, that node, and the port through which clients reach it."""
     port = free_ports().broker
     address = f"127.0.0.1:{port}"
     group = groups.prepare(1, mode=no_mode, brokerGroupAddress=address, **NO_DISK_LIMITS)
     [node] = group.start().roles()
     start_relay(address, [node.address], out)
     group.create_topic(TOPIC)
+    return group, node, port
+
+
+@pytest.mark.parametrize("client", ["java", "go"])
+def test_resets_repeat_nothing_behind_a_slow_message(client, groups, out):
+    """The slow messages take 30 s, and the connection is reset every 12 s."""
+    group, node, port = start_behind_relay(groups, out)
     names = group.addresses("names")
     if client == "go":
         builds.prepare("go")
@@ -161,12 +167,7 @@ def test_resets_repeat_nothing_behind_a_slow_message(client, groups, out):
 
 def test_a_busy_go_consumer_resumes_after_a_reset(groups, out):
     """About 660 messages arrive in a second. Go's own timeout would end a pause after 30 s."""
-    port = free_ports().broker
-    address = f"127.0.0.1:{port}"
-    group = groups.prepare(1, mode=no_mode, brokerGroupAddress=address, **NO_DISK_LIMITS)
-    [node] = group.start().roles()
-    start_relay(address, [node.address], out)
-    group.create_topic(TOPIC)
+    group, node, port = start_behind_relay(groups, out)
     builds.prepare("go")
     command = [builds.BUILD / "go/slow", group.addresses("names"), TOPIC, GROUP, "push", "*"]
     consumer = Script("go", command, out)
