@@ -20,7 +20,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The other writes may have this multiple of the rate of sends, because one consumer acknowledges
 /// the messages of many producers.
 const COMMAND_RATE_FACTOR: f64 = 4.0;
-/// Their lowest rate in bytes per second. It has room for about 15,000 acknowledgements.
+/// Their lowest rate in bytes per second. It suffices for about 15,000 acknowledgements.
 const COMMAND_RATE_MIN: f64 = 4.0 * 1024.0 * 1024.0;
 /// The number of owners from which the entries of full buckets are removed.
 const OWNERS_KEPT: usize = 1024;

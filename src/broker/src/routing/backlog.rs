@@ -63,8 +63,9 @@ impl Backlog {
         self.begun.lock().take();
     }
 
-    pub(crate) fn set_holders(&self, groups: BTreeSet<String>) {
-        *self.holders.write() = groups;
+    /// Returns the previous holders.
+    pub(crate) fn replace_holders(&self, groups: BTreeSet<String>) -> BTreeSet<String> {
+        std::mem::replace(&mut self.holders.write(), groups)
     }
 
     pub(super) fn is_holder(&self, group: &str) -> bool {

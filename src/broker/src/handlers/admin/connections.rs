@@ -108,7 +108,12 @@ fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
         let readers = Pacer::unblocking(|| node.store.readers_of(&[topic].into(), disposable));
         let readers = readers.into_iter().map(|(group, _)| group);
         let readers = Vec::from_iter(readers);
-        let age = |group| Some((group, node.reader_age(group, topic)?.as_millis() as u64));
+        let age = |group| {
+            Some((
+                group,
+                node.retention.reader_age(group, topic)?.as_millis() as u64,
+            ))
+        };
         let ages = readers.iter().map(String::as_str).filter_map(age);
         body[connections::READER_AGES] = ages.collect();
         body[connections::READERS] = readers.into();

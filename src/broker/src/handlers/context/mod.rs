@@ -1,7 +1,6 @@
 //! State and helpers that all handlers share: the context, long polls and disk reads.
 
 pub(crate) mod attributes;
-mod beginnings;
 pub(super) mod disk_reads;
 pub(super) mod errors;
 mod headroom;

@@ -25,7 +25,6 @@ use quorumlog_store::{
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-use super::beginnings::{Beginning, Beginnings};
 use super::disk_reads::{DiskReads, ReadClass};
 use super::headroom::Headroom;
 use super::long_poll::LongPolls;
@@ -81,7 +80,6 @@ pub struct Context {
     /// The time at which disk usage last forced this node to delete messages.
     pub(crate) forced_deletion: RwLock<Option<Instant>>,
     headroom: Mutex<Headroom>,
-    beginnings: Mutex<Beginnings>,
     /// The turns for reading the timestamp that gives a replica's lag.
     pub(crate) lag_reads: Arc<Semaphore>,
     /// The start time of this node, in ms since the Unix epoch.
@@ -103,7 +101,6 @@ impl Context {
             traffic: Arc::default(),
             forced_deletion: RwLock::default(),
             headroom: Mutex::default(),
-            beginnings: Mutex::default(),
             boot_ms,
             started: Instant::now(),
             store: routing.store.clone(),
@@ -196,29 +193,6 @@ impl Context {
         self.disk_reads
             .run_for_node(ReadClass::Background, move || work(&store))
             .await
-    }
-
-    /// Notes the beginning of a group that has no offset in a topic yet. `age` returns how long ago
-    /// it started at the end, or `None` if it may want older messages.
-    pub(crate) fn note_beginning(
-        &self,
-        group: &str,
-        topic: &str,
-        age: impl Fn() -> Option<Duration>,
-    ) {
-        if !self.store.has_offsets(group, topic) {
-            let position = self.routing.applied_point().position;
-            let at = age().and_then(|age| Instant::now().checked_sub(age));
-            let beginning = at.map(|at| Beginning { at, position });
-            self.beginnings.lock().set(topic, group, beginning);
-        }
-    }
-
-    /// Returns how long ago a group started at the end of a topic, if it wants nothing older.
-    pub(crate) fn reader_age(&self, group: &str, topic: &str) -> Option<Duration> {
-        let Beginning { at, position } = self.beginnings.lock().get(topic, group)?;
-        let is_reset = self.store.may_have_replaced_offsets(position, group, topic);
-        (!is_reset && !self.store.keeps_unread(group, topic)).then(|| at.elapsed())
     }
 
     /// Runs one step of a request's query on a thread that consumers, timers and send-backs do not

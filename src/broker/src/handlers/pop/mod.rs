@@ -4,6 +4,7 @@
 
 mod acks;
 mod claims;
+mod first_offsets;
 mod leftovers;
 mod priority;
 mod receive;

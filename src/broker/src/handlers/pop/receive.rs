@@ -25,32 +25,27 @@ use quorumlog_api::{
 use quorumlog_limits::{Resource, ResponseMemory};
 use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::message::split_records;
-use quorumlog_protocol::names::is_dlq_topic;
 use quorumlog_raft::WriteKind;
 use quorumlog_store::format::pop::{Pop, PopQueue, PopSelection};
 use quorumlog_store::state::popped::Available;
 use quorumlog_store::{
-    Command, CommandOutcome, Overtaken, ReadLimits, ReadOutcome, SubscriptionGroupConfig,
-    TopicConfig,
+    Command, CommandOutcome, ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Pops;
 use super::claims::{NotBefore, QueueClaim, WaitQueue};
 use super::priority::Ranking;
 use super::renewal::holder_of;
 use super::rules::{self, PoppedMessage};
+use super::{Pops, first_offsets};
 use crate::handlers::clients::subscription::{compile, expression_hash};
-use crate::handlers::context::errors::{no_room_for_offset, unreadable};
+use crate::handlers::context::errors::unreadable;
 use crate::handlers::context::long_poll::{ANY_QUEUE, LongPoll};
-use crate::handlers::context::memory::{is_young, recent_bytes};
 use crate::handlers::context::{Proposing, QueueRead, Unserved};
 use crate::handlers::pull::read::TIME_LIMIT;
 use crate::handlers::pull::rules::{check_access, check_queue};
-use crate::handlers::retention::{new_topics, offsets};
 use crate::routing::endpoint::{Audience, Endpoint, client, needs};
-use crate::routing::proposer::Proposer;
 use crate::routing::request::Request;
 use crate::routing::router::PollClaim;
 
@@ -94,9 +89,8 @@ async fn pop(node: &Proposing<Pops>, request: &Request, args: &PopRequest) -> Ou
     let invisible_ms = rules::invisible_ms(args.invisible_ms)?;
     let filter = filter_of(node, args)?;
     // A peer's estimate of the response holds only for the first read of known offsets.
-    let mut has_waited = plan
-        .ensure_offsets(&node.proposer, args.start_at_first)
-        .await?;
+    let mut has_waited =
+        first_offsets::ensure(node, request, &source, &plan.queues, args.start_at_first).await?;
     let mut memory = request.response_memory(&node.routing.limits);
     // The future is boxed to keep a waiting pop small.
     if plan.lacks_retries()
@@ -507,79 +501,6 @@ impl<'a> Plan<'a> {
         };
         let of_topic = self.queues.clone().map(PopQueue::Topic);
         of_topic.map(of).sum::<i64>() + of(PopQueue::Retry)
-    }
-
-    /// Initializes missing consumer offsets as RocketMQ does. A new group starts at the first
-    /// message if `start_at_first` is set, or the queue has dead letters or only recent messages,
-    /// and otherwise at the last message. Also records that the group pops the topic. Returns whether that has
-    /// needed a commit.
-    async fn ensure_offsets(
-        &self,
-        proposer: &Proposer,
-        start_at_first: bool,
-    ) -> Result<bool, Failure> {
-        let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
-        // `EnsureOffsets` would move these offsets to the end of their queues.
-        for repair in offsets::repairs(store, group, topic) {
-            proposer.command(self.request.deadline, &repair).await?;
-        }
-        // An abandoned group becomes a reader again.
-        let is_passed = |queue: &i32| {
-            let min = || store.queue_bounds(topic, *queue).map_or(0, |(min, _)| min);
-            store
-                .consumer_offset(group, topic, *queue)
-                .is_some_and(|offset| offset < min())
-        };
-        let queues: Vec<_> = self.queues.clone().filter(is_passed).collect();
-        if !queues.is_empty() {
-            let (group, topic) = (group.clone(), topic.clone());
-            let raise = Overtaken {
-                group,
-                topic,
-                queues,
-            }
-            .raise();
-            let raised = proposer.command(self.request.deadline, &raise).await;
-            // A full disk must not stop the pop, and the next pop tries again.
-            _ = raised.inspect_err(|error| tracing::debug!(%error, "cannot raise an offset"));
-        }
-        let recent = recent_bytes(&self.node.config);
-        let is_old = |queue| !is_young(store, topic, queue, recent);
-        if !start_at_first && !store.has_offsets(group, topic) && self.queues.clone().any(is_old) {
-            new_topics::first_answers(&self.node.retention).await;
-        }
-        let new = self.queues.clone().filter(|&queue| {
-            let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
-            store
-                .consumer_offset(group, topic, queue)
-                .is_none_or(|offset| offset > end())
-        });
-        let first_offset = |queue| {
-            let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
-            let takes_all = start_at_first
-                || !is_old(queue)
-                || is_dlq_topic(topic)
-                || store.keeps_unread(group, topic);
-            (queue, if takes_all { min } else { min.max(end - 1) })
-        };
-        let offsets: Vec<_> = new.map(first_offset).collect();
-        let commits = !offsets.is_empty() || !store.is_popping(group, topic);
-        if commits {
-            let queues: Vec<_> = offsets.iter().map(|(queue, _)| *queue).collect();
-            let _counted = self
-                .node
-                .charge_offsets(self.request, group, topic, &queues)
-                .map_err(|exceeded| no_room_for_offset(self.request, exceeded))?;
-            let age = || (!start_at_first).then_some(Duration::ZERO);
-            self.node.note_beginning(group, topic, age);
-            let command = Command::EnsureOffsets {
-                group: group.to_string(),
-                topic: topic.to_string(),
-                offsets,
-            };
-            proposer.command(self.request.deadline, &command).await?;
-        }
-        Ok(commits)
     }
 
     /// Waits for queues with available messages and claims them. Returns `None` if the pop must end

@@ -59,7 +59,7 @@ fn commit(
         return Ok(ClientResponse::Done.into());
     }
     let age = || first_offset::starts_at_end(node, &args.group).then_some(Duration::ZERO);
-    node.note_beginning(&args.group, &args.topic, age);
+    node.retention.note_beginning(&args.group, &args.topic, age);
     let starts = first_offset::other_starts(node, args);
     let queues = Vec::from_iter(starts.iter().map(|(queue, _)| *queue).chain([args.queue]));
     let counted = node.charge_offsets(request, &args.group, &args.topic, &queues)?;

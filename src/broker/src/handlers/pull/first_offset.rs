@@ -72,12 +72,11 @@ pub(super) fn store(node: &Pulls, request: &Request, pull: &PullRequest) {
         let is_noted = !members.is_push
             && stored.is_none()
             && tentative_starts::note(node, commit.clone(), request.caller);
-        match (is_noted, members.is_push || store.has_offsets(group, topic)) {
-            (_, false) => {}
-            (false, true) => node.offsets.commit_first(commit, request.caller),
-            (true, true) => {
-                tentative_starts::confirm(&node.retention, &node.offsets, (topic, group), None);
-            }
+        let is_reader = members.is_push || store.has_offsets(group, topic);
+        if is_reader && is_noted {
+            tentative_starts::confirm(&node.retention, &node.offsets, (topic, group), None);
+        } else if is_reader {
+            node.offsets.commit_first(commit, request.caller);
         }
     }
 }

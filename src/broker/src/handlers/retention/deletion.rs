@@ -14,7 +14,7 @@ use quorumlog_client::status::DeletionEffect;
 use quorumlog_config::RetentionConfig;
 use quorumlog_raft::{Position, Refusal, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
-use quorumlog_store::{Command, Due, LetterRule, Store, StoreError, Survey, TrimPlan};
+use quorumlog_store::{Command, Due, LetterRule, Store, StoreError, TrimPlan};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::dead_letters::{self, LetterPlan};
@@ -174,7 +174,9 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     let before = node.store.trimmed();
     let mut target = Target::sparing_unread(node, keys, due).await?;
     if target.position < due.end() && agreement::exists(node) {
-        let holders = survey(node, keys, due).await?.holders;
+        let disposable = keys.disposable_groups.clone();
+        let survey = node.blocking(move |store| store.survey(due, &disposable));
+        let holders = survey.await?.map_err(unreadable)?.holders;
         if offsets::skip_unmatched(node, &holders, due.end()).await {
             target = Target::sparing_unread(node, keys, due).await?;
         }
@@ -218,12 +220,6 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     }
 }
 
-async fn survey(node: &Retention, keys: &RetentionConfig, due: Due) -> Result<Survey, Failure> {
-    let disposable = keys.disposable_groups.clone();
-    let found = node.blocking(move |store| store.survey(due, &disposable));
-    found.await?.map_err(unreadable)
-}
-
 /// Returns the result of a round that has tried to delete nothing, although a segment may be due.
 async fn without_deletion(
     node: &Retention,
@@ -231,15 +227,9 @@ async fn without_deletion(
     due: Due,
 ) -> Result<Progress, Failure> {
     let hindrance = if due.end() > node.store.trimmed() {
-        let mut survey = survey(node, keys, due).await?;
-        let Survey {
-            holders, in_oldest, ..
-        } = &mut survey;
-        holders.retain(|holder| in_oldest.contains(&holder.group));
-        let others = holders.len().saturating_sub(1);
-        let first = node.blocking(move |store| holders::worst(store, &survey, due.end(), 1));
-        let first = first.await?.map_err(unreadable)?.pop();
-        first.map(|holder| Hindrance::Unread(holder, others))
+        let disposable = keys.disposable_groups.clone();
+        let first = node.blocking(move |store| holders::of_oldest(store, due, &disposable));
+        first.await?.map_err(unreadable)?
     } else if node.routing.check_space(WriteKind::Messages).is_err() && is_purged(node) {
         match node.deletion_effect() {
             DeletionEffect::Frees => Some(Hindrance::NothingDue),

@@ -15,6 +15,7 @@ use quorumlog_store::{Due, Store, StoreError, Survey};
 use serde::Deserialize;
 use tokio::time::timeout;
 
+use super::hindrance::Hindrance;
 use super::{Retention, offsets};
 use crate::handlers::context::Proposing;
 use crate::routing::PEER_QUERY_TIMEOUT;
@@ -45,8 +46,14 @@ pub(super) async fn watch(node: Proposing<Retention>) {
         }
         let is_tight = is_tight(&node);
         if let Some(findings) = find(&node, is_tight).await {
-            node.routing.backlog.set_holders(findings.survey.in_oldest);
+            let replaced = node
+                .routing
+                .backlog
+                .replace_holders(findings.survey.in_oldest);
             *node.protection.write() = findings.report;
+            // Freeing ten thousand groups would hold a worker for milliseconds.
+            let garbage = (replaced, findings.survey.holders);
+            _ = node.blocking(move |_| drop(garbage)).await;
         }
         let advice = leaders_advice(&node, is_tight).await;
         node.routing.backlog.set_advice(advice);
@@ -151,9 +158,25 @@ pub(super) fn beyond_size_limit(
     ends.iter().rfind(is_beyond).copied().unwrap_or(0)
 }
 
+/// Names a group that holds the oldest of the `due` segments. May block.
+pub(super) fn of_oldest(
+    store: &Store,
+    due: Due,
+    disposable: &GroupPatterns,
+) -> Result<Option<Hindrance>, StoreError> {
+    let mut survey = store.survey(due, disposable)?;
+    let Survey {
+        holders, in_oldest, ..
+    } = &mut survey;
+    holders.retain(|holder| in_oldest.contains(&holder.group));
+    let others = holders.len().saturating_sub(1);
+    let first = worst(store, &survey, due.end(), 1)?.pop();
+    Ok(first.map(|holder| Hindrance::Unread(holder, others)))
+}
+
 /// Describes up to `count` holders of the segments up to `due`. The holders of the oldest segment
 /// come first, because the release of another group frees nothing. May block.
-pub(super) fn worst(
+fn worst(
     store: &Store,
     survey: &Survey,
     due: Position,

@@ -150,7 +150,7 @@ impl GroupReport {
     }
 
     /// Returns whether a peer names a working leader that the collecting node does not follow. A
-    /// node that reaches no peer cannot tell its isolation from a lost majority.
+    /// node that reaches no peer cannot distinguish its isolation from a lost majority.
     pub fn is_bypassed(&self) -> bool {
         match self.leader_report() {
             Some(leader) => leader.has_majority() && self.own_leader().is_none(),

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 const BEGINNINGS_MAX: usize = 4096;
 
 #[derive(Clone, Copy)]
-pub(crate) struct Beginning {
+pub(super) struct Beginning {
     pub at: Instant,
     /// The end of the applied log at that time. A later reset or deletion voids the record.
     pub position: Position,
@@ -19,7 +19,7 @@ pub(crate) struct Beginning {
 
 /// The beginnings, by topic and consumer group.
 #[derive(Default)]
-pub(crate) struct Beginnings(BTreeMap<(String, String), Beginning>);
+pub(super) struct Beginnings(BTreeMap<(String, String), Beginning>);
 
 impl Beginnings {
     /// Replaces the record of a group. A full table drops its oldest half.
