@@ -10,7 +10,7 @@ from harness import ROOT, admin, web
 from harness.groups import NO_DISK_LIMITS, controller, dledger, slow_elections
 from harness.network import CLIENTS, NODES, Machine
 from harness.processes import Server, quorumlog, run
-from harness.waiting import matches, patiently, wait_for_text
+from harness.waiting import matches, patiently, wait_for, wait_for_text
 
 GET_CONFIG = 26
 GET_CONTROLLER = 1005
@@ -195,7 +195,8 @@ def test_the_list_covers_every_port_and_follows_a_reload(network, groups, mode):
     for path in ["", "status.json", "page/now", "page/topics", "page/queue?topic=orders"]:
         assert REFUSAL in web.get(node.url(path), 403)
     assert not is_controller_served()
-    assert [web.get(node.url(path)) for path in ["livez", "readyz"]] == ["ok\n", "ok\n"]
+    # A follower can pass a request on before it is ready.
+    wait_for(lambda: [web.get(node.url(path)) for path in ["livez", "readyz"]], ["ok\n", "ok\n"])
     web.get(node.url("metrics"))
     matches(node.output(), f"refused a client at {CLIENTS}")
 
