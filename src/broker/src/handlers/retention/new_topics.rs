@@ -52,6 +52,8 @@ const PAUSE_PER_OPEN_QUESTION: Duration = Duration::from_millis(100);
 const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// A consumer group that was deleted here within this time may still await its deletion elsewhere.
 const DELETION_TIME: Duration = Duration::from_secs(60);
+/// One pass of a question writes the starts, one repeats the dropped starts, and one confirms them.
+const PASSES_MAX: usize = 3;
 
 /// Asks for the readers of new topics, and repeats the outdated questions. Never returns.
 pub(super) async fn watch(node: Proposing<Retention>) {
@@ -185,20 +187,23 @@ async fn ask(
     topic: &str,
     inquiry: &mut Inquiry,
 ) -> Result<Option<Hindrance>, Failure> {
-    let (mut writes, mut hindrance) = missing_offsets(node, topic, inquiry).await?;
-    while !writes.is_empty() {
-        let Some(leader) = leader else {
-            hindrance = Some(Hindrance::UnknownReaders(topic.into()));
-            break;
-        };
-        let some = writes.split_off(writes.len().saturating_sub(PIPELINE.messages_max));
-        delivery::deliver(leader, some).await?;
+    // Apply drops a start by time that follows a reset, so only a pass without writes closes.
+    for _ in 0..PASSES_MAX {
+        let (mut writes, hindrance) = missing_offsets(node, topic, inquiry).await?;
+        if writes.is_empty() {
+            if hindrance.is_none() {
+                let groups = inquiry.groups(&node.naming).await;
+                node.questions.lock().close(topic, groups, Instant::now());
+            }
+            return Ok(hindrance);
+        }
+        let Some(leader) = leader else { break };
+        while !writes.is_empty() {
+            let some = writes.split_off(writes.len().saturating_sub(PIPELINE.messages_max));
+            delivery::deliver(leader, some).await?;
+        }
     }
-    if hindrance.is_none() {
-        let groups = inquiry.groups(&node.naming).await;
-        node.questions.lock().close(topic, groups, Instant::now());
-    }
-    Ok(hindrance)
+    Ok(Some(Hindrance::UnknownReaders(topic.into())))
 }
 
 /// Returns the writes that give the readers of the other broker groups an offset in each queue, and

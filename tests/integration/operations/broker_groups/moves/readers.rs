@@ -380,6 +380,20 @@ async fn a_new_group_that_could_not_reach_a_broker_group_starts_there_at_its_own
 }
 
 #[apply(simulated)]
+async fn a_start_that_a_reset_has_overtaken_is_written_again() {
+    let mut site = with_old_topic().await;
+    sleep(Duration::from_secs(1)).await;
+    // The start of the first group is a reset, and has the name of the topic.
+    site.create_group(TOPIC, json!({})).await;
+    pull_once(&site.old, "timed", PUSH, 0).await;
+    let unread = put(&site.new, &Message::new(TOPIC, 0, "unread", "body")).await;
+    restart_new(&mut site).await;
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(stored(&site.new, TOPIC, 0).await, Some(unread - 1));
+    assert_eq!(stored(&site.new, "timed", 0).await, Some(unread));
+}
+
+#[apply(simulated)]
 #[ignore = "is a long simulation"]
 async fn a_read_only_topic_gains_no_reader() {
     let mut site = with_old_topic().await;
