@@ -6,7 +6,7 @@ import sys
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from harness import ROOT, TESTS
+from harness import ROOT, TESTS, pages
 from harness.processes import run
 
 # With one of these options, a row runs only a part of a test.
@@ -56,7 +56,7 @@ def test_every_pattern_of_the_tools_selects_a_row():
             assert any(fnmatchcase(word, pattern) for word in words), f"{pattern} selects no row"
 
 
-def test_every_row_gets_the_tools_that_its_files_name():
+def test_every_row_gets_the_tools_that_its_files_and_pages_name():
     """A machine that already has a tool would hide its absence from .ci/tools.tsv."""
     for name, words in rows().items():
         paths = [TESTS / word.partition("::")[0] for word in words if not word.startswith("-")]
@@ -64,6 +64,8 @@ def test_every_row_gets_the_tools_that_its_files_name():
         source = "".join(
             file.read_text() for file in files if file.is_file() and file != Path(__file__)
         )
+        for page, heading in re.findall(r'pages\.(?:commands|blocks)\("(.+?)", "(.+?)"', source):
+            source += pages.commands(page, heading)
         if needed := {tool for pattern, tool in USES.items() if re.search(pattern, source)}:
             missing = needed - set(run(ROOT / ".ci/tools", "--list", name).split())
             assert not missing, f"add the row {name} to {missing} in .ci/tools.tsv"
