@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::Admin;
 use crate::handlers::clients::registry::Connected;
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::handlers::retention::beginnings;
 use crate::routing::endpoint::{Endpoint, admin};
 use crate::routing::request::Request;
 
@@ -108,12 +109,7 @@ fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
         let readers = Pacer::unblocking(|| node.store.readers_of(&[topic].into(), disposable));
         let readers = readers.into_iter().map(|(group, _)| group);
         let readers = Vec::from_iter(readers);
-        let age = |group| {
-            Some((
-                group,
-                node.retention.reader_age(group, topic)?.as_millis() as u64,
-            ))
-        };
+        let age = |group| Some((group, beginnings::age_ms(node, group, topic)?));
         let ages = readers.iter().map(String::as_str).filter_map(age);
         body[connections::READER_AGES] = ages.collect();
         body[connections::READERS] = readers.into();

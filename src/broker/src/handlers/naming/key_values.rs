@@ -13,6 +13,8 @@ use crate::handlers::context::errors::truncate_for_remark;
 use crate::routing::endpoint::Prepared;
 use crate::routing::request::Request;
 
+/// The namespace of `retention::beginnings`. It has its own limit, and takes no room from others.
+pub(crate) const BEGINNINGS: &str = "QUORUMLOG_READER_BEGINNINGS";
 /// Maximum size in bytes of one entry in the name server's key-value table: namespace, key and
 /// value together.
 const KEY_VALUE_BYTES_MAX: usize = 16 * 1024;
@@ -31,6 +33,7 @@ pub(super) fn set(node: &Context, request: &Request) -> Result<Prepared, Failure
     let stored: usize = node.store.settings(|settings| {
         let tables = settings.key_values.iter();
         tables
+            .filter(|(name, _)| *name != BEGINNINGS || namespace == BEGINNINGS)
             .flat_map(|(name, table)| {
                 table
                     .iter()

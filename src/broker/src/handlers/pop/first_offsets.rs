@@ -1,7 +1,6 @@
 //! The offsets at which a group begins to pop.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use quorumlog_api::{Failure, PopSource};
 use quorumlog_protocol::names::is_dlq_topic;
@@ -11,8 +10,10 @@ use super::Pops;
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::no_room_for_offset;
 use crate::handlers::context::memory::{is_young, recent_bytes};
-use crate::handlers::retention::{new_topics, offsets};
+use crate::handlers::pending::delivery::deliver_by;
+use crate::handlers::retention::{beginnings, new_topics, offsets};
 use crate::routing::request::Request;
+use crate::routing::write::Write;
 
 /// Initializes missing consumer offsets as RocketMQ does. A new group starts at the first
 /// message if `start_at_first` is set, or the queue has dead letters or only recent messages,
@@ -76,14 +77,16 @@ pub(super) async fn ensure(
         let _counted = node
             .charge_offsets(request, group, topic, &queues)
             .map_err(|exceeded| no_room_for_offset(request, exceeded))?;
-        let age = || (!start_at_first).then_some(Duration::ZERO);
-        node.retention.note_beginning(group, topic, age);
         let command = Command::EnsureOffsets {
             group: group.to_string(),
             topic: topic.to_string(),
             offsets,
         };
-        proposer.command(request.deadline, &command).await?;
+        let write = Write {
+            first: beginnings::record(node, group, topic, || (!start_at_first).then_some(0)),
+            ..command.into()
+        };
+        deliver_by(node, vec![write], request.deadline).await?;
     }
     Ok(commits)
 }

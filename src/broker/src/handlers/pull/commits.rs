@@ -1,7 +1,5 @@
 //! Commits of consumer offsets.
 
-use std::time::Duration;
-
 use quorumlog_api::{Cause, ClientResponse, CommitOffsetRequest, Failure, Outcome};
 #[cfg(feature = "sabotage")]
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -10,6 +8,7 @@ use quorumlog_store::{Command, CommandOutcome, WriteOutcome};
 
 use super::{Pulls, first_offset};
 use crate::handlers::context::errors::truncate_for_remark;
+use crate::handlers::retention::beginnings;
 use crate::handlers::retention::offsets::admit_commit;
 use crate::routing::endpoint::{Endpoint, Prepared, client};
 use crate::routing::request::Request;
@@ -58,13 +57,14 @@ fn commit(
         node.store.apply_locally(command);
         return Ok(ClientResponse::Done.into());
     }
-    let age = || first_offset::starts_at_end(node, &args.group).then_some(Duration::ZERO);
-    node.retention.note_beginning(&args.group, &args.topic, age);
+    let age_ms = || first_offset::starts_at_end(node, &args.group).then_some(0);
+    let mut first = beginnings::record(node, &args.group, &args.topic, age_ms);
     let starts = first_offset::other_starts(node, args);
     let queues = Vec::from_iter(starts.iter().map(|(queue, _)| *queue).chain([args.queue]));
     let counted = node.charge_offsets(request, &args.group, &args.topic, &queues)?;
+    first.extend(first_offset::ensure(args, starts));
     Ok(Prepared::Write(Write {
-        first: first_offset::ensure(args, starts),
+        first,
         guards: vec![Box::new((counted, fence))],
         is_redundant,
         ..command.into()

@@ -1,7 +1,7 @@
 //! Retention of the log, and the recount of the limited parts of the state.
 
 mod agreement;
-mod beginnings;
+pub(super) mod beginnings;
 mod dead_letters;
 pub(super) mod deletion;
 pub(super) mod effect;

@@ -22,7 +22,6 @@ use std::time::Duration;
 use futures_util::future::join;
 use quorumlog_api::Failure;
 use quorumlog_client::status::UNKNOWN_READERS;
-use quorumlog_protocol::names::{group_of, is_system_topic};
 use quorumlog_protocol::permission::PERM_WRITE;
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
@@ -30,10 +29,10 @@ use quorumlog_store::{Command, Store, StoreError, TopicConfig};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
-use super::Retention;
 use super::hindrance::Hindrance;
 use super::offsets::{commit, start_at_first};
-use super::questions::INTERVAL;
+use super::questions::{INTERVAL, is_shared};
+use super::{Retention, beginnings};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::context::memory::{is_young, recent_bytes};
@@ -175,11 +174,6 @@ pub(super) async fn before_trim(
     Ok(None)
 }
 
-/// Returns whether a reader of `topic` in one broker group must read it in all of them.
-fn is_shared(topic: &str) -> bool {
-    group_of(topic).is_none() && !is_system_topic(topic)
-}
-
 /// Closes the question for the readers of `topic`, or returns the reason for which it stays open.
 async fn ask(
     node: &Retention,
@@ -242,6 +236,9 @@ async fn missing_offsets(
         match node.group_or_new(&name) {
             Ok(group) => {
                 let mut first = vec![Command::EnsureGroup(group)];
+                // A third broker group may ask this one.
+                let age_ms = || Some(node.wall_time_ms().saturating_sub(since_ms?));
+                first.extend(beginnings::record(node, &name, topic, age_ms));
                 first.extend(starts(node, name, topic, queues, since_ms).await?);
                 let last = first.pop().expect("a queue lacks its offset");
                 writes.push(Write {
@@ -269,9 +266,6 @@ async fn starts(
     let Some(since_ms) = since_ms.filter(|_| !node.store.keeps_unread(&group, topic)) else {
         return Ok(vec![start_at_first(&node.store, &group, topic, queues)]);
     };
-    // A third broker group may ask this one. A reset would void the record, so these are commits.
-    let age_ms = u64::try_from(node.wall_time_ms().saturating_sub(since_ms)).ok();
-    node.note_beginning(&group, topic, || age_ms.map(Duration::from_millis));
     let (topic, recent) = (topic.to_string(), recent_bytes(&node.config));
     let found = node.blocking(move |store| -> Result<_, StoreError> {
         let position = store.applied_term_and_end().1;

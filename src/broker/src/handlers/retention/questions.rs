@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorumlog_protocol::names::{group_of, is_system_topic};
 use quorumlog_raft::Position;
 use tokio::time::Instant;
 
@@ -92,4 +93,9 @@ impl Questions {
         self.answered
             .retain(|topic, _| topics.binary_search(topic).is_ok());
     }
+}
+
+/// Returns whether a reader of `topic` in one broker group must read it in all of them.
+pub(super) fn is_shared(topic: &str) -> bool {
+    group_of(topic).is_none() && !is_system_topic(topic)
 }

@@ -3,14 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use quorumlog_client::status::{DeletionEffect, ProtectionReport};
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
-use super::beginnings::{Beginning, Beginnings};
 use super::effect::EffectWatch;
 use super::fence::Fence;
 use super::hindrance::Hindrance;
@@ -42,7 +39,6 @@ pub(crate) struct Retention {
     pub(super) skipped: Skipped,
     pub(super) questions: Mutex<Questions>,
     pub(super) starts: Mutex<TentativeStarts>,
-    beginnings: Mutex<Beginnings>,
     /// The reason for which this leader's latest round has kept a question open.
     pub(super) unanswered: RwLock<Option<Hindrance>>,
     /// The result of the latest round, if this node leads.
@@ -69,7 +65,6 @@ impl Retention {
             skipped: Skipped::default(),
             questions: Mutex::default(),
             starts: Mutex::default(),
-            beginnings: Mutex::default(),
             unanswered: RwLock::default(),
             hindrance: RwLock::default(),
             context,
@@ -89,24 +84,6 @@ impl Retention {
 
     pub fn tentative_starts(&self) -> MutexGuard<'_, TentativeStarts> {
         self.starts.lock()
-    }
-
-    /// Notes the beginning of a group that has no offset in a topic yet. `age` returns how long ago
-    /// it started at the end, or `None` if it may want older messages.
-    pub fn note_beginning(&self, group: &str, topic: &str, age: impl Fn() -> Option<Duration>) {
-        if !self.store.has_offsets(group, topic) {
-            let position = self.routing.applied_point().position;
-            let at = age().and_then(|age| Instant::now().checked_sub(age));
-            let beginning = at.map(|at| Beginning { at, position });
-            self.beginnings.lock().set(topic, group, beginning);
-        }
-    }
-
-    /// Returns how long ago a group started at the end of a topic, if it wants nothing older.
-    pub fn reader_age(&self, group: &str, topic: &str) -> Option<Duration> {
-        let Beginning { at, position } = self.beginnings.lock().get(topic, group)?;
-        let is_reset = self.store.may_have_replaced_offsets(position, group, topic);
-        (!is_reset && !self.store.keeps_unread(group, topic)).then(|| at.elapsed())
     }
 
     pub(super) fn term(&self) -> u64 {

@@ -380,6 +380,46 @@ async fn a_new_group_that_could_not_reach_a_broker_group_starts_there_at_its_own
 }
 
 #[apply(simulated)]
+async fn the_beginning_of_a_group_outlasts_its_leader_but_not_its_deletion() {
+    let mut site = with_old_topic().await;
+    sleep(Duration::from_secs(1)).await;
+    call_ok(&site.old, put_topic("other")).await;
+    for group in ["push", "reset-elsewhere", "deleted"] {
+        pull_once(&site.old, group, PUSH, 0).await;
+    }
+    update_group(&site.old, "pop", json!({})).await;
+    let pop = Frame::pop("pop", TOPIC, 1, Duration::from_secs(60)).with("initMode", 1);
+    site.old.request(pop).await.unwrap();
+    let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with("topic", "other");
+    let reset = reset.with("group", "reset-elsewhere").with("timestamp", 0);
+    call_ok(&site.old, reset.with("isForce", true)).await;
+    let delete = Frame::request(request::DELETE_SUBSCRIPTIONGROUP).with("groupName", "deleted");
+    call_ok(&site.old, delete.with("cleanOffset", true)).await;
+    update_group(&site.old, "deleted", json!({})).await;
+    let pop = Frame::pop("deleted", TOPIC, 1, Duration::from_secs(60)).with("initMode", 0);
+    site.old.request(pop).await.unwrap();
+    let unread = put(&site.new, &Message::new(TOPIC, 0, "unread", "body")).await;
+    let [old, new] = site.groups.get_mut();
+    new.kill(0);
+    old.kill(0);
+    sleep(Duration::from_secs(10)).await;
+    done(old.start(0));
+    done(old.wait_in_sync(TIMEOUT).await);
+    done(new.start(0));
+    done(new.wait_in_sync(TIMEOUT).await);
+    site.new = Connection::open(new[0].address, TIMEOUT).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    for (group, start) in [
+        ("push", unread),
+        ("pop", unread),
+        ("reset-elsewhere", unread),
+        ("deleted", unread - 1),
+    ] {
+        assert_eq!(stored(&site.new, group, 0).await, Some(start), "{group}");
+    }
+}
+
+#[apply(simulated)]
 async fn a_start_that_a_reset_has_overtaken_is_written_again() {
     let mut site = with_old_topic().await;
     sleep(Duration::from_secs(1)).await;
