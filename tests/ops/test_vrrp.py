@@ -188,8 +188,11 @@ def test_a_killed_keepalived_restarts_and_leaves_no_address_behind(routers):
     check_move(routers, holder)
 
 
-def test_all_machines_start_together(routers):
-    """The probes begin to succeed during a slow first run of the scripts, or before or after it."""
+def test_all_machines_start_together(routers, options):
+    """The probes begin to succeed during a slow first run of the scripts, or before or after it.
+
+    `--rounds` spreads that many starts from 2 s before keepalived to 3 s after it.
+    """
 
     def boot(router, delay):
         router.slow_down_first_run()
@@ -199,8 +202,9 @@ def test_all_machines_start_together(routers):
         time.sleep(abs(delay))
         second()
 
-    for delay in PROBE_DELAYS:
-        print(f"the probes succeed {delay} s after the start")
+    rounds = options.rounds or 0
+    for delay in [-2 + 5 * step / max(rounds - 1, 1) for step in range(rounds)] or PROBE_DELAYS:
+        print(f"the probes succeed {delay:.2f} s after the start")
         in_parallel(lambda router: router.systemctl("stop"), routers)
         in_parallel(Router.stop_probes, routers)
         in_parallel(partial(boot, delay=delay), routers)
