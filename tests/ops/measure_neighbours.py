@@ -3,12 +3,15 @@
     tests/run -s tests/ops/measure_neighbours.py --binary=target/dist/quorumlog
 
 Three nodes have default timers, and the limits of a machine with 512 MiB. Both clients use the
-leader. Each case prints the producer's longest wait, the elections, and the leader's peak memory.
+leader, whose memory a cgroup (v1) caps at that size. Each case prints the producer's longest wait,
+the elections, and the leader's peak memory.
 """
 
 import contextlib
 import time
 from collections import Counter
+from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 
@@ -50,6 +53,19 @@ def filters(address):
     return [(admin.PULL, fields, b"")] * 16
 
 
+@contextlib.contextmanager
+def memory_cap(node):
+    cgroup = Path(mkdtemp(prefix="quorumlog-", dir="/sys/fs/cgroup/memory"))
+    try:
+        (cgroup / "memory.limit_in_bytes").write_text(f"{MEMORY_MIB}M")
+        (cgroup / "cgroup.procs").write_text(str(node.pid))
+        yield
+    finally:
+        for pid in (cgroup / "cgroup.procs").read_text().split():
+            (cgroup.parent / "cgroup.procs").write_text(pid)
+        cgroup.rmdir()
+
+
 @pytest.mark.parametrize("case", [heartbeats, locks, settings, filters])
 def test_wait(case, groups):
     keys = dict(machineMemoryBytes=MEMORY_MIB << 20, maxSendBytesPerSecond=1 << 20)
@@ -75,6 +91,7 @@ def test_wait(case, groups):
         return repeating(once, 0)
 
     with contextlib.ExitStack() as stack:
+        stack.enter_context(memory_cap(leader))
         stack.enter_context(sending(producer))
         for request in requests:
             connection = stack.enter_context(admin.connect(leader.address, timeout=120))
