@@ -20,8 +20,26 @@ pub const IS_DISPUTED: &str = "filterDisputed";
 /// An addition to RocketMQ's `GroupList`, if the request has a field of this name: the groups that
 /// hold the unread messages of the topic.
 pub const READERS: &str = "readers";
-/// Accompanies [`READERS`]: by group, the milliseconds since it started at the end of the topic.
-pub const READER_AGES: &str = "readerAges";
+/// Accompanies [`READERS`]: the [`Beginning`] of each group that is known to have one.
+pub const BEGINNINGS: &str = "beginnings";
+
+/// The time at which a consumer group started at the end of a topic.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Beginning {
+    /// The milliseconds since then. This is right if the clocks of two broker groups differ.
+    pub age_ms: i64,
+    /// The Unix time in milliseconds. This is right if a clock has stepped since then.
+    pub wall_ms: i64,
+}
+
+impl Beginning {
+    /// Returns the time on a clock that shows `now_ms`. The earlier estimate counts, because the
+    /// later one could skip messages.
+    pub fn time_ms(self, now_ms: i64) -> i64 {
+        now_ms.saturating_sub(self.age_ms).min(self.wall_ms)
+    }
+}
 
 /// One connected client.
 #[derive(Clone, Debug, Serialize, Deserialize)]

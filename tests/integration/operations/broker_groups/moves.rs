@@ -1,5 +1,6 @@
 //! The procedures of `quorumlog_migration` between quorumlog groups, on virtual time.
 
+mod beginnings;
 mod fixture;
 mod readers;
 

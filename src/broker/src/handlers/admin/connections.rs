@@ -109,9 +109,9 @@ fn groups_of_topic(node: &Admin, request: &Request) -> Result<Reply, Failure> {
         let readers = Pacer::unblocking(|| node.store.readers_of(&[topic].into(), disposable));
         let readers = readers.into_iter().map(|(group, _)| group);
         let readers = Vec::from_iter(readers);
-        let age = |group| Some((group, beginnings::age_ms(node, group, topic)?));
-        let ages = readers.iter().map(String::as_str).filter_map(age);
-        body[connections::READER_AGES] = ages.collect();
+        let beginning = |group| Some((group, json!(beginnings::find(node, group, topic)?)));
+        let known = readers.iter().map(String::as_str).filter_map(beginning);
+        body[connections::BEGINNINGS] = known.collect();
         body[connections::READERS] = readers.into();
     }
     Ok(reply(body))

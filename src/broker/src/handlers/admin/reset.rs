@@ -73,7 +73,7 @@ async fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
         by_pull,
     };
     Ok(Prepared::Write(Write {
-        first: beginnings::void(node, asked.group, asked.topic),
+        first: vec![beginnings::void(asked.group, asked.topic)],
         guards: vec![admit_hold(&node.retention)?],
         ..command.into()
     }))

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use quorumlog_client::{ClientError, ClusterInfo, RawRequest};
 use quorumlog_protocol::body::RouteBroker;
-use quorumlog_protocol::body::connections::{READER_AGES, READERS};
+use quorumlog_protocol::body::connections::{BEGINNINGS, Beginning, READERS};
 use quorumlog_protocol::codes::request;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::Naming;
@@ -138,8 +139,8 @@ async fn ask(node: &Naming, address: &str, topic: &str) -> Result<Readers, Clien
     let mut body: Value = connection.call(&query).await?.json()?;
     let names: Vec<String> = serde_json::from_value(body[READERS].take()).unwrap_or_default();
     let reader = |name: String| {
-        let age_ms = body[READER_AGES][&name].as_i64();
-        (name, age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)))
+        let beginning = Beginning::deserialize(&body[BEGINNINGS][&name]).ok();
+        (name, beginning.map(|beginning| beginning.time_ms(now_ms)))
     };
     Ok(names.into_iter().map(reader).collect())
 }

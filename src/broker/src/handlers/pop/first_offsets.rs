@@ -11,7 +11,7 @@ use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::no_room_for_offset;
 use crate::handlers::context::memory::{is_young, recent_bytes};
 use crate::handlers::pending::delivery::deliver_by;
-use crate::handlers::retention::{beginnings, new_topics, offsets};
+use crate::handlers::retention::{beginnings, late_readers, new_topics, offsets};
 use crate::routing::request::Request;
 use crate::routing::write::Write;
 
@@ -50,6 +50,9 @@ pub(super) async fn ensure(
         let raised = proposer.command(request.deadline, &raise).await;
         // A full disk must not stop the pop, and the next pop tries again.
         _ = raised.inspect_err(|error| tracing::debug!(%error, "cannot raise an offset"));
+    }
+    if !start_at_first {
+        late_readers::wait(&node.retention, group, topic).await;
     }
     let recent = recent_bytes(&node.config);
     let is_old = |queue| !is_young(store, topic, queue, recent);

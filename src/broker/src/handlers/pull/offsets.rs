@@ -12,6 +12,7 @@ use super::Pulls;
 use super::reconnections::{Watch, key_of};
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::context::memory::recent_bytes;
+use crate::handlers::retention::late_readers;
 use crate::handlers::retention::new_topics::first_answers;
 use crate::routing::endpoint::{Endpoint, client};
 use crate::routing::request::Request;
@@ -152,6 +153,9 @@ pub(super) fn is_known(node: &Pulls, args: &QueryOffsetRequest) -> bool {
 }
 
 async fn consumer_offset(node: &Pulls, _: &Request, args: &QueryOffsetRequest) -> Outcome {
+    if args.may_start_at_first {
+        late_readers::wait(&node.retention, &args.group, &args.topic).await;
+    }
     let mut known = local_offset(node, args);
     if known == KnownOffset::Unknown {
         first_answers(&node.retention).await;

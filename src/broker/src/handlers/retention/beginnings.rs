@@ -9,6 +9,8 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
+use quorumlog_protocol::body::connections::Beginning;
+use quorumlog_raft::WriteKind;
 use quorumlog_store::Command;
 
 use super::questions::is_shared;
@@ -33,7 +35,8 @@ pub(crate) fn record(
     }
     // A deleted group may have left a record.
     let Some(age_ms) = age_ms() else {
-        return void(node, group, topic);
+        let exists = with_table(node, |table| table.contains_key(&key(group, topic)));
+        return Vec::from_iter((exists == Some(true)).then(|| void(group, topic)));
     };
     let [wall_ms, log_ms] = now(node).map(|now_ms| now_ms.saturating_sub(age_ms));
     let key = key(group, topic);
@@ -43,17 +46,21 @@ pub(crate) fn record(
     removals.chain([record]).collect()
 }
 
-/// Returns the command that removes the record of a group in a topic, if there is one.
-pub(crate) fn void(node: &Context, group: &str, topic: &str) -> Vec<Command> {
-    let key = key(group, topic);
-    let exists = with_table(node, |table| table.contains_key(&key)) == Some(true);
-    Vec::from_iter(exists.then(|| set(key, None)))
+/// Returns the command that removes the record of a group in a topic.
+pub(crate) fn void(group: &str, topic: &str) -> Command {
+    set(key(group, topic), None)
 }
 
-/// Returns how long ago a group started at the end of a topic, if it wants nothing older.
-pub(crate) fn age_ms(node: &Context, group: &str, topic: &str) -> Option<i64> {
+/// Returns when a group started at the end of a topic, if it wants nothing older. A follower returns
+/// nothing, because it may lack a reset.
+pub(crate) fn find(node: &Context, group: &str, topic: &str) -> Option<Beginning> {
     let then = with_table(node, |table| times(table.get(&key(group, topic))?))??;
-    (!node.store.keeps_unread(group, topic)).then(|| elapsed_ms(then, now(node)))
+    let is_valid =
+        node.routing.accepts(WriteKind::Reclaim) && !node.store.keeps_unread(group, topic);
+    is_valid.then(|| Beginning {
+        age_ms: elapsed_ms(then, now(node)),
+        wall_ms: then[0],
+    })
 }
 
 /// Wall time can step back, and log time stands still during an outage. Too small an age would skip

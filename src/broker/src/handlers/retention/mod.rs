@@ -8,6 +8,7 @@ pub(super) mod effect;
 mod fence;
 mod hindrance;
 mod holders;
+pub(super) mod late_readers;
 pub(super) mod limits;
 pub(super) mod new_topics;
 pub(super) mod offsets;
@@ -35,6 +36,7 @@ pub(super) fn start_tasks(node: Proposing<Retention>, tasks: &Tasks) {
         "find the readers of new topics",
         new_topics::watch(node.clone()),
     );
+    tasks.spawn("start late readers", late_readers::run(node.clone()));
     tasks.spawn("observe filters", agreement::watch(node.clone()));
     tasks.spawn("delete old messages", deletion::run(node));
 }

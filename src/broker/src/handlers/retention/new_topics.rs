@@ -25,7 +25,7 @@ use quorumlog_client::status::UNKNOWN_READERS;
 use quorumlog_protocol::permission::PERM_WRITE;
 use quorumlog_raft::{Position, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
-use quorumlog_store::{Command, Store, StoreError, TopicConfig};
+use quorumlog_store::{Command, Store, StoreError};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
@@ -47,12 +47,19 @@ const ANSWER_LIFETIME_MAX: Duration = Duration::from_hours(1);
 /// Each question that has stayed open prolongs that pause by this time. It bounds the requests while
 /// a broker group is lost.
 const PAUSE_PER_OPEN_QUESTION: Duration = Duration::from_millis(100);
-/// The leader has asked by this time after its return. Go clients wait 3 s for an offset query.
-const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+/// The longest time for which a consumer waits for answers. Go clients wait 3 s for an offset query.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 /// A consumer group that was deleted here within this time may still await its deletion elsewhere.
 const DELETION_TIME: Duration = Duration::from_secs(60);
 /// One pass of a question writes the starts, one repeats the dropped starts, and one confirms them.
 const PASSES_MAX: usize = 3;
+
+/// The readers of the other broker groups that get offsets here.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readers {
+    All,
+    WithBeginning,
+}
 
 /// Asks for the readers of new topics, and repeats the outdated questions. Never returns.
 pub(super) async fn watch(node: Proposing<Retention>) {
@@ -117,7 +124,7 @@ async fn watch_groups(node: &Proposing<Retention>) {
 pub(crate) async fn first_answers(node: &Retention) {
     let returned = node.questions.lock().returned;
     let since = returned.map_or(Duration::ZERO, |returned| returned.elapsed());
-    if let Some(rest) = FIRST_ANSWERS_WITHIN.checked_sub(since) {
+    if let Some(rest) = WAIT_MAX.checked_sub(since) {
         sleep(rest).await;
     }
 }
@@ -138,15 +145,19 @@ async fn ask_again(node: &Proposing<Retention>) -> u32 {
         }
         let groups = inquiry.groups(&node.naming).await;
         let is_outdated = node.questions.lock().is_outdated(&topic, &groups, lifetime);
-        let is_writable = |topic: TopicConfig| {
-            topic.write_queues > 0 && topic.perm & node.live().permission & PERM_WRITE != 0
-        };
-        if is_outdated && node.store.topic(&topic).is_some_and(is_writable) {
+        if is_outdated && is_writable(node, &topic) {
             let asked = ask(node, Some(node), &topic, &mut inquiry).await;
             open += u32::from(!matches!(asked, Ok(None)));
         }
     }
     open
+}
+
+/// Returns whether this broker group offers a topic to producers.
+pub(super) fn is_writable(node: &Retention, topic: &str) -> bool {
+    node.store.topic(topic).is_some_and(|topic| {
+        topic.write_queues > 0 && topic.perm & node.live().permission & PERM_WRITE != 0
+    })
 }
 
 /// Asks for the readers of the topics whose first message is before `end`. Returns the reason for
@@ -181,14 +192,26 @@ async fn ask(
     topic: &str,
     inquiry: &mut Inquiry,
 ) -> Result<Option<Hindrance>, Failure> {
-    // Apply drops a start by time that follows a reset, so only a pass without writes closes.
+    let hindrance = start(node, leader, topic, Readers::All, inquiry).await?;
+    if hindrance.is_none() {
+        let groups = inquiry.groups(&node.naming).await;
+        node.questions.lock().close(topic, groups, Instant::now());
+    }
+    Ok(hindrance)
+}
+
+/// Stores the missing offsets of `readers`. Returns the reason for which some may still be missing.
+pub(super) async fn start(
+    node: &Retention,
+    leader: Option<&Proposing<Retention>>,
+    topic: &str,
+    readers: Readers,
+    inquiry: &mut Inquiry,
+) -> Result<Option<Hindrance>, Failure> {
+    // Apply drops a start by time that follows a reset, so only a pass without writes succeeds.
     for _ in 0..PASSES_MAX {
-        let (mut writes, hindrance) = missing_offsets(node, topic, inquiry).await?;
+        let (mut writes, hindrance) = missing_offsets(node, topic, readers, inquiry).await?;
         if writes.is_empty() {
-            if hindrance.is_none() {
-                let groups = inquiry.groups(&node.naming).await;
-                node.questions.lock().close(topic, groups, Instant::now());
-            }
             return Ok(hindrance);
         }
         let Some(leader) = leader else { break };
@@ -205,6 +228,7 @@ async fn ask(
 async fn missing_offsets(
     node: &Retention,
     topic: &str,
+    wanted: Readers,
     inquiry: &mut Inquiry,
 ) -> Result<(Vec<Write>, Option<Hindrance>), Failure> {
     let count = node.store.topic(topic).map_or(0, |it| it.read_queues);
@@ -225,7 +249,7 @@ async fn missing_offsets(
         // A group with some offsets has chosen its queues, and one with starts will store those.
         let is_here =
             || node.store.has_offsets(&name, topic) || node.starts.lock().has(topic, &name);
-        if !is_new && is_here() {
+        if (wanted == Readers::WithBeginning && since_ms.is_none()) || (!is_new && is_here()) {
             continue;
         }
         let is_missing = |queue: &i32| node.store.consumer_offset(&name, topic, *queue).is_none();

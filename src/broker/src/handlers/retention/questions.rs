@@ -13,6 +13,12 @@ use crate::handlers::naming::BrokerGroups;
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
+/// A question for which consumers wait.
+pub(super) struct Round {
+    pub began: Instant,
+    pub ended: Option<Instant>,
+}
+
 #[derive(Default)]
 pub(super) struct Questions {
     /// The new topics, each with the time of its first and of its next question.

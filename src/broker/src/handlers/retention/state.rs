@@ -6,13 +6,13 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use quorumlog_client::status::{DeletionEffect, ProtectionReport};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::effect::EffectWatch;
 use super::fence::Fence;
 use super::hindrance::Hindrance;
 use super::limits::VoterLimits;
-use super::questions::Questions;
+use super::questions::{Questions, Round};
 use super::skipped::Skipped;
 use super::starts::TentativeStarts;
 use super::streaks::{Key, Streak};
@@ -38,6 +38,8 @@ pub(crate) struct Retention {
     pub(super) streaks: Mutex<BTreeMap<Key, Streak>>,
     pub(super) skipped: Skipped,
     pub(super) questions: Mutex<Questions>,
+    /// The open and the recent questions of `late_readers`, by topic.
+    pub(super) rounds: watch::Sender<BTreeMap<String, Round>>,
     pub(super) starts: Mutex<TentativeStarts>,
     /// The reason for which this leader's latest round has kept a question open.
     pub(super) unanswered: RwLock<Option<Hindrance>>,
@@ -64,6 +66,7 @@ impl Retention {
             streaks: Mutex::default(),
             skipped: Skipped::default(),
             questions: Mutex::default(),
+            rounds: watch::Sender::default(),
             starts: Mutex::default(),
             unanswered: RwLock::default(),
             hindrance: RwLock::default(),

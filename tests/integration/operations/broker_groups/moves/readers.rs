@@ -19,7 +19,7 @@ async fn wait_minutes(site: &Site, minutes: u32) {
     }
 }
 
-async fn start(nodes: usize, more: &[(&str, &str)]) -> Site {
+pub(super) async fn start(nodes: usize, more: &[(&str, &str)]) -> Site {
     let keys = [&EXPIRED[..], more].concat();
     let site = Site::start_with(nodes, &keys).await;
     site.create_topic("").await;
@@ -266,7 +266,7 @@ async fn a_lost_broker_group_names_its_readers_when_it_returns() {
 }
 
 /// Returns a site whose new group has trimmed the topic, and has one retained message.
-async fn with_old_topic() -> Site {
+pub(super) async fn with_old_topic() -> Site {
     let site = start(1, &[("accessMessageInMemoryMaxRatio", "0")]).await;
     call_ok(&site.new, put_topic(TOPIC)).await;
     put(&site.new, &Message::new(TOPIC, 0, "trimmed", "body")).await;
@@ -277,7 +277,7 @@ async fn with_old_topic() -> Site {
     site
 }
 
-async fn restart_new(site: &mut Site) {
+pub(super) async fn restart_new(site: &mut Site) {
     let new = &mut site.groups.get_mut()[1];
     new.kill(0);
     done(new.start(0));
@@ -365,10 +365,11 @@ async fn a_new_group_that_could_not_reach_a_broker_group_starts_there_at_its_own
     let pop = Frame::pop("pop", TOPIC, 32, Duration::from_secs(60)).with("initMode", 1);
     let popped = site.new.request(pop).await.unwrap().popped("pop");
     assert_eq!(popped.unwrap().len(), 2);
+    sleep(Duration::from_secs(2)).await;
     // A third broker group would get the same time from this one.
     let ask = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
-    let ages = json_of(&site.new, ask.with("readers", true)).await["readerAges"].take();
-    assert!(ages["push"].as_u64() > Some(3000), "{ages}");
+    let ages = json_of(&site.new, ask.with("readers", true)).await["beginnings"].take();
+    assert!(ages["push"]["ageMs"].as_u64() > Some(3000), "{ages}");
     for (group, start) in [
         ("lite", unread - 1),
         ("push", unread),
