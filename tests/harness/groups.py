@@ -129,6 +129,14 @@ class Node(Server):
         self.keys |= keys
         write_config(self.file, self.keys)
 
+    def mount_disk(self, *mkfs):
+        """Puts the store on a new file system of 8 GiB, which the command `mkfs` creates."""
+        image = self.file.with_suffix(".image")
+        run("truncate", "--size=8G", image)
+        run(*mkfs, "-q", image)
+        run("mount", "--mkdir", "-o", "loop", image, self.store.parent)
+        image.unlink()
+
     def move_to(self, machine):
         """Makes the next start use another machine."""
         self.command[: len(self.machine.inside)] = machine.inside

@@ -23,15 +23,11 @@ def load(node, seconds, rate):
 
 
 @pytest.fixture(params=["ext4", "xfs", "btrfs"])
-def node(request, groups, out):
+def node(request, groups):
     """Starts a broker with a log of 640 MiB, on a disk of 8 GiB."""
     group = groups.prepare(1, mode=no_mode)
     [node] = group.nodes
-    image = out / "image"
-    run("truncate", "--size=8G", image)
-    run(f"mkfs.{request.param}", "-q", *["-m0"] * (request.param == "ext4"), image)
-    run("mount", "--mkdir", "-o", "loop", image, node.store.parent)
-    image.unlink()
+    node.mount_disk(f"mkfs.{request.param}", *["-m0"] * (request.param == "ext4"))
     group.start().wait_for("healthy")
     group.create_topic("bulk", queues=1)
     while node.own_report()["end_position"] < LOG_BYTES:

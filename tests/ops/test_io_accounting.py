@@ -5,20 +5,15 @@ from pathlib import Path
 
 from harness import admin
 from harness.groups import no_mode
-from harness.processes import run
 
 KIB = 1024
 SENDS = 2000
 
 
-def test_a_small_send_is_charged_a_few_pages(groups, out):
+def test_a_small_send_is_charged_a_few_pages(groups):
     group = groups.prepare(1, mode=no_mode, flushDiskType="SYNC_FLUSH")
     [node] = group.nodes
-    image = out / "image"
-    run("truncate", "--size=8G", image)
-    run("mkfs.ext4", "-q", image)
-    run("mount", "--mkdir", "-o", "loop", image, node.store.parent)
-    image.unlink()
+    node.mount_disk("mkfs.ext4")
     group.start().wait_for("healthy")
     group.create_topic("small", queues=1)
 
