@@ -25,6 +25,11 @@ impl ClockState {
         self.log_time_ms.saturating_add(self.wall_offset_ms)
     }
 
+    /// Returns whether an entry may have had the wall time `wall_ms`, or a later one, before a step.
+    pub fn has_stepped_since(&self, wall_ms: i64) -> bool {
+        self.wall_peak_ms >= wall_ms
+    }
+
     /// Steps group wall time to log time plus `wall_offset_ms`.
     pub(super) fn step(&mut self, wall_offset_ms: i64) {
         self.wall_peak_ms = self.wall_peak_ms.max(self.wall_time_ms());

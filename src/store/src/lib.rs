@@ -78,6 +78,7 @@ pub use self::state::pending::PendingBytes;
 pub use self::state::pending::transactions::checks::CheckQueue;
 pub use self::state::pending::transactions::endings::Ending;
 pub use self::state::pending::transactions::{Half, Producers, Stage, TransactionScope};
+pub use self::state::settings::READER_BEGINNINGS;
 pub use arriving::MessageArrivingListener;
 pub use clock::ClockState;
 pub use error::{StoreError, Unsupported};

@@ -31,13 +31,20 @@ pub struct Beginning {
     pub age_ms: i64,
     /// The Unix time in milliseconds. This is right if a clock has stepped since then.
     pub wall_ms: i64,
+    /// Whether the clock of the responding group may have stepped since then, as after an outage.
+    pub has_stepped: bool,
 }
 
 impl Beginning {
-    /// Returns the time on a clock that shows `now_ms`. The earlier estimate counts, because the
-    /// later one could skip messages.
-    pub fn time_ms(self, now_ms: i64) -> i64 {
-        now_ms.saturating_sub(self.age_ms).min(self.wall_ms)
+    /// Returns the time on a clock that shows `now_ms`. After a step of either clock, the earlier
+    /// estimate counts, because the later one could skip messages.
+    pub fn time_ms(self, now_ms: i64, has_stepped: bool) -> i64 {
+        let by_age = now_ms.saturating_sub(self.age_ms);
+        if has_stepped || self.has_stepped {
+            by_age.min(self.wall_ms)
+        } else {
+            by_age
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use quorumlog_runtime::env::Env;
 use super::replay::{Message, Replay, Visit};
 use super::report::{Report, SalvageError};
 use crate::format::command::{Command, SubscriptionGroupConfig, TopicConfig};
+use crate::state::settings::READER_BEGINNINGS;
 use crate::state::{State, epoch};
 
 /// One step in writing the new log.
@@ -324,7 +325,10 @@ fn catalog(state: &State) -> Vec<Command> {
         };
         commands.extend(groups.into_iter().map(set));
     }
-    for (namespace, table) in metadata.settings.key_values.clone() {
+    let mut key_values = metadata.settings.key_values.clone();
+    // The new log has other positions.
+    key_values.remove(READER_BEGINNINGS);
+    for (namespace, table) in key_values {
         let set = |(key, value)| Command::SetKeyValue {
             namespace: namespace.clone(),
             key,

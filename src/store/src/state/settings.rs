@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use self::placement::PlacementState;
 
+/// The namespace of the key-value table in which the broker records when consumer groups began to
+/// read. Its values contain log positions.
+pub const READER_BEGINNINGS: &str = "QUORUMLOG_READER_BEGINNINGS";
+
 /// Configuration overrides, leader placement and the name server's key-value table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {

@@ -15,7 +15,6 @@ use quorumlog_store::{Command, CommandOutcome, StoreError, WriteOutcome};
 
 use super::Admin;
 use crate::handlers::context::errors::truncate_for_remark;
-use crate::handlers::retention::beginnings;
 use crate::handlers::retention::protection::admit_hold;
 use crate::routing::endpoint::{Audience, Endpoint, Prepared, needs};
 use crate::routing::request::Request;
@@ -73,7 +72,6 @@ async fn prepare(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
         by_pull,
     };
     Ok(Prepared::Write(Write {
-        first: vec![beginnings::void(asked.group, asked.topic)],
         guards: vec![admit_hold(&node.retention)?],
         ..command.into()
     }))

@@ -5,7 +5,7 @@
 use quorumlog_api::Failure;
 use quorumlog_protocol::codes::{request as code, response};
 use quorumlog_protocol::frame::Reply;
-use quorumlog_store::Command;
+use quorumlog_store::{Command, READER_BEGINNINGS};
 use serde_json::json;
 
 use crate::handlers::context::Context;
@@ -13,8 +13,6 @@ use crate::handlers::context::errors::truncate_for_remark;
 use crate::routing::endpoint::Prepared;
 use crate::routing::request::Request;
 
-/// The namespace of `retention::beginnings`. It has its own limit, and takes no room from others.
-pub(crate) const BEGINNINGS: &str = "QUORUMLOG_READER_BEGINNINGS";
 /// Maximum size in bytes of one entry in the name server's key-value table: namespace, key and
 /// value together.
 const KEY_VALUE_BYTES_MAX: usize = 16 * 1024;
@@ -30,10 +28,11 @@ pub(super) fn set(node: &Context, request: &Request) -> Result<Prepared, Failure
         .then(|| text("value"))
         .transpose()?;
     let bytes = namespace.len() + key.len() + value.as_ref().map_or(0, String::len);
+    // The broker's own records have a separate limit.
     let stored: usize = node.store.settings(|settings| {
         let tables = settings.key_values.iter();
         tables
-            .filter(|(name, _)| *name != BEGINNINGS || namespace == BEGINNINGS)
+            .filter(|(name, _)| *name != READER_BEGINNINGS || namespace == READER_BEGINNINGS)
             .flat_map(|(name, table)| {
                 table
                     .iter()

@@ -41,7 +41,6 @@ pub(crate) use self::endpoints::{
     LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY, MEMBERSHIP, TOPICS_BEFORE, TOPICS_FROM, WAS_REPLICATED,
     common_endpoints,
 };
-pub(crate) use self::key_values::BEGINNINGS;
 pub(crate) use self::layout::relay_recall;
 pub(crate) use self::local_group::relay_route;
 pub(crate) use self::queues::{has_other_groups, read_queues};

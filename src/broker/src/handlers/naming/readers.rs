@@ -138,9 +138,11 @@ async fn ask(node: &Naming, address: &str, topic: &str) -> Result<Readers, Clien
     let now_ms = node.wall_time_ms();
     let mut body: Value = connection.call(&query).await?.json()?;
     let names: Vec<String> = serde_json::from_value(body[READERS].take()).unwrap_or_default();
+    let clock = node.store.clock();
+    let time_ms = |it: Beginning| it.time_ms(now_ms, clock.has_stepped_since(it.wall_ms));
     let reader = |name: String| {
         let beginning = Beginning::deserialize(&body[BEGINNINGS][&name]).ok();
-        (name, beginning.map(|beginning| beginning.time_ms(now_ms)))
+        (name, beginning.map(time_ms))
     };
     Ok(names.into_iter().map(reader).collect())
 }

@@ -1,25 +1,25 @@
 //! The times at which new consumer groups began to read a topic at its end.
 //!
-//! A broker group that such a reader could not reach starts it at that time. Without a record, it
-//! starts the reader at its first message, which repeats the history but skips nothing.
+//! A broker group that such a reader reaches late starts it at that time. Without a record, the
+//! reader keeps its own setting, or starts at the first message if the leader learns of it first.
 //!
 //! The records are in the replicated key-value table, which every release can apply. Each is written
-//! in one operation with the group's first offset.
+//! in one operation with the group's first offset. A later reset or deletion makes it invalid. The
+//! store tracks those events under a leader of any release.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use quorumlog_protocol::body::connections::Beginning;
-use quorumlog_raft::WriteKind;
-use quorumlog_store::Command;
+use quorumlog_raft::{Position, WriteKind};
+use quorumlog_store::{Command, READER_BEGINNINGS};
 
 use super::questions::is_shared;
 use crate::handlers::context::Context;
-use crate::handlers::naming::BEGINNINGS;
 
 const RECORDS_MAX: usize = 4096;
 
-/// The records by group and topic. A value has the group wall time and the log time.
+/// The records by group and topic. A value has the group wall time, the log time and the position.
 type Table = BTreeMap<String, String>;
 
 /// Returns the commands that record the beginning of a group without an offset in a topic. `age_ms`
@@ -33,50 +33,46 @@ pub(crate) fn record(
     if node.store.has_offsets(group, topic) || !is_shared(topic) {
         return Vec::new();
     }
-    // A deleted group may have left a record.
     let Some(age_ms) = age_ms() else {
-        let exists = with_table(node, |table| table.contains_key(&key(group, topic)));
-        return Vec::from_iter((exists == Some(true)).then(|| void(group, topic)));
+        return Vec::new();
     };
+    let position = node.store.applied_term_and_end().1;
     let [wall_ms, log_ms] = now(node).map(|now_ms| now_ms.saturating_sub(age_ms));
     let key = key(group, topic);
     let evicted = with_table(node, |table| evictions(table, &key));
     let removals = evicted.into_iter().flatten().map(|key| set(key, None));
-    let record = set(key, Some(format!("{wall_ms} {log_ms}")));
+    let record = set(key, Some(format!("{wall_ms} {log_ms} {position}")));
     removals.chain([record]).collect()
-}
-
-/// Returns the command that removes the record of a group in a topic.
-pub(crate) fn void(group: &str, topic: &str) -> Command {
-    set(key(group, topic), None)
 }
 
 /// Returns when a group started at the end of a topic, if it wants nothing older. A follower returns
 /// nothing, because it may lack a reset.
 pub(crate) fn find(node: &Context, group: &str, topic: &str) -> Option<Beginning> {
-    let then = with_table(node, |table| times(table.get(&key(group, topic))?))??;
-    let is_valid =
-        node.routing.accepts(WriteKind::Reclaim) && !node.store.keeps_unread(group, topic);
+    let (then, position) = with_table(node, |table| parse(table.get(&key(group, topic))?))??;
+    let is_valid = node.routing.accepts(WriteKind::Reclaim)
+        && !node.store.keeps_unread(group, topic)
+        && !node.store.may_have_replaced_offsets(position, group, topic);
     is_valid.then(|| Beginning {
         age_ms: elapsed_ms(then, now(node)),
         wall_ms: then[0],
+        has_stepped: node.store.clock().has_stepped_since(then[0]),
     })
 }
 
-/// Wall time can step back, and log time stands still during an outage. Too small an age would skip
-/// messages, so the greater one counts.
+/// Wall time can step back, and log time does not advance during an outage. Too small an age would
+/// skip messages, so the greater one counts.
 fn elapsed_ms([wall_ms, log_ms]: [i64; 2], [now_wall_ms, now_log_ms]: [i64; 2]) -> i64 {
     let by_wall_time = now_wall_ms.saturating_sub(wall_ms);
     by_wall_time.max(now_log_ms.saturating_sub(log_ms)).max(0)
 }
 
-/// Returns the keys that make room for the record `new`. They come from the older half, and depend
-/// on `new`, so that concurrent writes remove different records.
+/// Returns the keys to remove before the record `new` is added. They come from the older half, and
+/// depend on `new`, so that concurrent writes remove different records.
 fn evictions(table: &Table, new: &str) -> Vec<String> {
     if table.len() < RECORDS_MAX {
         return Vec::new();
     }
-    let log_time = |value| times(value).map(|[_, log_ms]| log_ms);
+    let log_time = |value| parse(value).map(|([_, log_ms], _)| log_ms);
     let mut all = Vec::from_iter(table.iter().map(|(key, value)| (log_time(value), key)));
     let (older, ..) = all.select_nth_unstable(table.len() / 2);
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(new) as usize;
@@ -88,9 +84,10 @@ fn now(node: &Context) -> [i64; 2] {
     [node.wall_time_ms(), node.log_time_ms()]
 }
 
-fn times(value: &str) -> Option<[i64; 2]> {
-    let (wall_ms, log_ms) = value.split_once(' ')?;
-    Some([wall_ms.parse().ok()?, log_ms.parse().ok()?])
+fn parse(value: &str) -> Option<([i64; 2], Position)> {
+    let mut words = value.split(' ');
+    let times = [words.next()?.parse().ok()?, words.next()?.parse().ok()?];
+    Some((times, words.next()?.parse().ok()?))
 }
 
 fn key(group: &str, topic: &str) -> String {
@@ -99,12 +96,12 @@ fn key(group: &str, topic: &str) -> String {
 
 fn with_table<T>(node: &Context, look: impl FnOnce(&Table) -> T) -> Option<T> {
     node.store
-        .settings(|settings| settings.key_values.get(BEGINNINGS).map(look))
+        .settings(|settings| settings.key_values.get(READER_BEGINNINGS).map(look))
 }
 
 fn set(key: String, value: Option<String>) -> Command {
     Command::SetKeyValue {
-        namespace: BEGINNINGS.into(),
+        namespace: READER_BEGINNINGS.into(),
         key,
         value,
     }
@@ -129,7 +126,7 @@ mod tests {
         for some in keys.chunks(CONCURRENT) {
             let evicted = Vec::from_iter(some.iter().flat_map(|key| evictions(&table, key)));
             evicted.iter().for_each(|key| drop(table.remove(key)));
-            table.extend(some.iter().map(|key| (key.clone(), format!("0 {key}"))));
+            table.extend(some.iter().map(|key| (key.clone(), format!("0 {key} 0"))));
             assert!(table.len() < RECORDS_MAX + CONCURRENT);
         }
         let mut newest = keys.iter().rev().take(RECORDS_MAX / 2);

@@ -52,7 +52,10 @@ pub(super) async fn run(node: Proposing<Retention>) {
         for topic in topics {
             if !inquiry.groups(&node.naming).await.is_empty() {
                 let readers = Readers::WithBeginning;
-                _ = new_topics::start(&node, Some(&node), &topic, readers, &mut inquiry).await;
+                let started = new_topics::start(&node, Some(&node), &topic, readers, &mut inquiry);
+                if let Err(error) = started.await {
+                    tracing::debug!(topic, %error, "cannot start the readers of other broker groups");
+                }
             }
             node.rounds.send_modify(|rounds| {
                 rounds.retain(|_, round| is_recent(round));

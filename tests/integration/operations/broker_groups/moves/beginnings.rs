@@ -16,7 +16,7 @@ async fn send(site: &Site, key: &str) -> i64 {
     put(&site.new, &Message::new(TOPIC, 0, key, "body")).await
 }
 
-async fn beginnings(to: &Connection) -> Value {
+pub(super) async fn beginnings(to: &Connection) -> Value {
     let ask = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
     json_of(to, ask.with("readers", true)).await["beginnings"].take()
 }
@@ -32,11 +32,11 @@ async fn push_start(to: &Connection, group: &str) -> i64 {
     }
 }
 
-fn pop(group: &str) -> Frame {
+pub(super) fn pop(group: &str) -> Frame {
     Frame::pop(group, TOPIC, 32, Duration::from_secs(60)).with("initMode", 1)
 }
 
-fn reset(group: &str) -> Frame {
+pub(super) fn reset(group: &str) -> Frame {
     let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with("group", group);
     let reset = reset.with("topic", TOPIC).with("timestamp", 0);
     reset.with("isForce", true)
@@ -120,6 +120,50 @@ async fn a_step_back_during_an_outage_of_the_answering_group_skips_nothing() {
     restart_new(&mut site).await;
     sleep(Duration::from_secs(5)).await;
     assert_eq!(stored(&site.new, "g", 0).await, Some(unread));
+}
+
+#[apply(simulated)]
+async fn a_constant_difference_of_the_clocks_neither_replays_nor_skips() {
+    for ahead_ms in [-30_000, 30_000] {
+        let mut site = with_old_topic().await;
+        let dir = test_dir();
+        let clock = clocks::clock(&dir.path().join("clock"), ahead_ms);
+        let old = &mut site.groups.get_mut()[0];
+        clock.apply(&mut old[0].launch);
+        old.kill(0);
+        done(old.start(0));
+        done(old.wait_in_sync(TIMEOUT).await);
+        site.old = Connection::open(old[0].address, TIMEOUT).await.unwrap();
+        sleep(Duration::from_secs(45)).await;
+        send(&site, "older").await;
+        sleep(Duration::from_secs(1)).await;
+        pull_once(&site.old, "g", PUSH, 0).await;
+        let unread = send(&site, "unread").await;
+        assert_eq!(push_start(&site.new, "g").await, unread, "{ahead_ms}");
+    }
+}
+
+#[apply(simulated)]
+async fn a_record_that_a_leader_of_1_3_0_would_leave_is_invalid() {
+    let cluster = Setup::single().start(TOPIC, 1).await;
+    let (to, naming) = (
+        cluster.connect(0).await,
+        cluster.connect_name_server(0).await,
+    );
+    let entry = |code| {
+        let entry = Frame::request(code).with("namespace", "QUORUMLOG_READER_BEGINNINGS");
+        entry.with("key", format!("{TOPIC}@g"))
+    };
+    pull_once(&to, "g", PUSH, 0).await;
+    assert!(beginnings(&to).await["g"].is_object());
+    let record = call_ok(&naming, entry(request::GET_KV_CONFIG)).await;
+    let delete = Frame::request(request::DELETE_SUBSCRIPTIONGROUP).with("groupName", "g");
+    call_ok(&to, delete.with("cleanOffset", true)).await;
+    update_group(&to, "g", json!({})).await;
+    to.request(pop("g").with("initMode", 0)).await.unwrap();
+    let value = &record.ext["value"];
+    call_ok(&naming, entry(request::PUT_KV_CONFIG).with("value", value)).await;
+    assert_eq!(beginnings(&to).await["g"], Value::Null);
 }
 
 /// Returns a site whose new group has three nodes, and the index of their leader.

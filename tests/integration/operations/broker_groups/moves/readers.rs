@@ -2,6 +2,7 @@
 
 use quorumlog_protocol::codes::request;
 
+use super::beginnings::{beginnings, pop, reset};
 use super::fixture::{NEW, OLD, Site, TOPIC, put_topic};
 use crate::common::prelude::*;
 use crate::messaging::unread::{
@@ -356,19 +357,15 @@ async fn a_new_group_that_could_not_reach_a_broker_group_starts_there_at_its_own
     }
     pull_once(&site.old, "lite", LITE_PULL, 0).await;
     site.old.commit_offset("lite", TOPIC, 0, 0).await.unwrap();
-    let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with("group", "reset");
-    let reset = reset.with("topic", TOPIC).with("timestamp", 0);
-    call_ok(&site.old, reset.with("isForce", true)).await;
+    call_ok(&site.old, reset("reset")).await;
     let unread = put(&site.new, &Message::new(TOPIC, 0, "unread", "body")).await;
     put(&site.new, &Message::new(TOPIC, 0, "last", "body")).await;
     restart_new(&mut site).await;
-    let pop = Frame::pop("pop", TOPIC, 32, Duration::from_secs(60)).with("initMode", 1);
-    let popped = site.new.request(pop).await.unwrap().popped("pop");
+    let popped = site.new.request(pop("pop")).await.unwrap().popped("pop");
     assert_eq!(popped.unwrap().len(), 2);
     sleep(Duration::from_secs(2)).await;
     // A third broker group would get the same time from this one.
-    let ask = Frame::request(request::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", TOPIC);
-    let ages = json_of(&site.new, ask.with("readers", true)).await["beginnings"].take();
+    let ages = beginnings(&site.new).await;
     assert!(ages["push"]["ageMs"].as_u64() > Some(3000), "{ages}");
     for (group, start) in [
         ("lite", unread - 1),
@@ -384,16 +381,11 @@ async fn a_new_group_that_could_not_reach_a_broker_group_starts_there_at_its_own
 async fn the_beginning_of_a_group_outlasts_its_leader_but_not_its_deletion() {
     let mut site = with_old_topic().await;
     sleep(Duration::from_secs(1)).await;
-    call_ok(&site.old, put_topic("other")).await;
-    for group in ["push", "reset-elsewhere", "deleted"] {
+    for group in ["push", "deleted"] {
         pull_once(&site.old, group, PUSH, 0).await;
     }
     update_group(&site.old, "pop", json!({})).await;
-    let pop = Frame::pop("pop", TOPIC, 1, Duration::from_secs(60)).with("initMode", 1);
-    site.old.request(pop).await.unwrap();
-    let reset = Frame::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with("topic", "other");
-    let reset = reset.with("group", "reset-elsewhere").with("timestamp", 0);
-    call_ok(&site.old, reset.with("isForce", true)).await;
+    site.old.request(pop("pop")).await.unwrap();
     let delete = Frame::request(request::DELETE_SUBSCRIPTIONGROUP).with("groupName", "deleted");
     call_ok(&site.old, delete.with("cleanOffset", true)).await;
     update_group(&site.old, "deleted", json!({})).await;
@@ -410,12 +402,7 @@ async fn the_beginning_of_a_group_outlasts_its_leader_but_not_its_deletion() {
     done(new.wait_in_sync(TIMEOUT).await);
     site.new = Connection::open(new[0].address, TIMEOUT).await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    for (group, start) in [
-        ("push", unread),
-        ("pop", unread),
-        ("reset-elsewhere", unread),
-        ("deleted", unread - 1),
-    ] {
+    for (group, start) in [("push", unread), ("pop", unread), ("deleted", unread - 1)] {
         assert_eq!(stored(&site.new, group, 0).await, Some(start), "{group}");
     }
 }
