@@ -133,8 +133,9 @@ async fn a_constant_difference_of_the_clocks_neither_replays_nor_skips() {
         old.kill(0);
         done(old.start(0));
         done(old.wait_in_sync(TIMEOUT).await);
-        site.old = Connection::open(old[0].address, TIMEOUT).await.unwrap();
+        let address = old[0].address;
         sleep(Duration::from_secs(45)).await;
+        site.old = Connection::open(address, TIMEOUT).await.unwrap();
         send(&site, "older").await;
         sleep(Duration::from_secs(1)).await;
         pull_once(&site.old, "g", PUSH, 0).await;
