@@ -13,6 +13,8 @@ pytestmark = pytest.mark.clients("java-5", "java-47", "go", "spring")
 
 # The least number of sends during a fault. They select every queue of every write front twice.
 SENDS = 32
+# The default interval of the route refresh, with a margin.
+REFRESH_SECONDS = 35
 FAULTS = {
     "kill-follower": Node.killed,
     "pause-follower": Node.paused,
@@ -43,17 +45,27 @@ def wait_for_attempts(client, flow, since):
     wait_until(too_few)
 
 
+def started(name, out):
+    client = Traffic(name, "sends", out)
+    wait_until(lambda: not client.attempts(PLAIN.sender) and f"{name} has not begun to send")
+    return client
+
+
 class Run:
     """A group with running clients. The topics of ordered flows are declared ordered."""
 
     def __init__(self, group, names, has_fronts, out):
         self.group = group
         self.has_fronts = has_fronts
+        # From this time on, no client has a route from the previous fault.
+        self.refreshed = 0
         os.environ["NAMESRV_ADDR"] = group.addresses("names")
         for name in names:
             for flow in flows_of(name):
                 group.create_topic(f"{name}-{flow.topic}", ordered=flow.is_ordered)
-        clients = [Traffic(name, "sends", out) for name in names]
+        # Spring comes first, because the nodes leave little CPU time for its start under load.
+        names = sorted(names, key=lambda name: name != "spring")
+        clients = [started(name, out) for name in names]
         self.flows = [(client, flow) for client in clients for flow in flows_of(client.name)]
         self.wait_for_recovery()
 
@@ -75,6 +87,8 @@ class Run:
         """Injects a fault into the leader, or into each follower in turn. Yields the problems."""
         leader, *followers = self.group.roles()
         for node in [leader] if fault == "kill-leader" else followers:
+            # Such a route has two fronts at one node, and Java 4.7.1 can retry only at those two.
+            time.sleep(max(self.refreshed - time.time(), 0))
             print(f"{fault} at {node.name}:")
             begun = time.time()
             with FAULTS[fault](node):
@@ -83,6 +97,8 @@ class Run:
                 if node is leader:
                     self.wait_for_recovery()
             self.group.wait_for("healthy")
+            if self.has_fronts:
+                self.refreshed = time.time() + REFRESH_SECONDS
             self.wait_for_recovery()
             yield from self.failures(fault, begun)
 
