@@ -195,6 +195,21 @@ impl Store {
         state.metadata.replacements.may_follow(since, group, topic)
     }
 
+    /// Returns whether no reset or deletion has replaced a group's offsets in a topic after `since`.
+    /// Until a restart, this excludes more events than [`Store::may_have_replaced_offsets`].
+    pub fn has_kept_offsets(&self, since: Position, group: &str, topic: &str) -> bool {
+        let state = self.shared.read();
+        match &state.recent_replacements {
+            Some(recent) => !recent.may_follow(since, group, topic),
+            None => !state.metadata.replacements.may_follow(since, group, topic),
+        }
+    }
+
+    /// Returns the position of the latest reset or deletion.
+    pub fn last_replacement(&self) -> Position {
+        self.shared.read().metadata.replacements.end()
+    }
+
     /// Returns the end offset of each queue in the sealed segments up to position `end`, sorted.
     pub(super) fn queue_ends_at(&self, end: Position) -> Result<Vec<(QueueKey, i64)>, StoreError> {
         let sealed = self.shared.read().sealed.clone();

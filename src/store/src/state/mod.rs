@@ -47,7 +47,7 @@ use self::queue::Queue;
 use self::queue::dead_letters::DeadLetters;
 use self::queue::losses::Losses;
 use self::sessions::Sessions;
-use self::sessions::replacements::Replacements;
+use self::sessions::replacements::{RecentReplacements, Replacements};
 use self::settings::Settings;
 use super::clock::ClockState;
 use super::format::audit::{AuditEvent, AuditRecord};
@@ -279,6 +279,8 @@ pub(crate) struct State {
     pub timers_ended: u64,
     pub losses: Losses,
     pub deleted_groups: DeletedGroups,
+    /// `None` until this state applies its first reset or deletion.
+    pub recent_replacements: Option<RecentReplacements>,
     pub stored: Stored,
 }
 

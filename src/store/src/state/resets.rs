@@ -5,6 +5,7 @@ use quorumlog_raft::Position;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use super::State;
+use super::sessions::replacements::RecentReplacements;
 use crate::format::command::{Command, CommandOutcome, QueueId};
 
 impl State {
@@ -12,11 +13,14 @@ impl State {
     /// could order it, so it is dropped if a reset or deletion of that offset may have followed the
     /// pull.
     pub(crate) fn command_at(&mut self, command: Command, position: Position) -> CommandOutcome {
-        let replacements = &mut self.metadata.replacements;
+        let replacements = &self.metadata.replacements;
         match &command {
-            Command::ResetOffsets { group: name, .. }
-            | Command::DeleteGroup { name, .. }
-            | Command::DeleteTopic { name } => replacements.record(name, position),
+            Command::ResetOffsets { group, topic, .. } => {
+                self.record_replacement(group, Some(topic), position)
+            }
+            Command::DeleteGroup { name, .. } | Command::DeleteTopic { name } => {
+                self.record_replacement(name, None, position)
+            }
             Command::CommitPulled {
                 since,
                 group,
@@ -30,6 +34,14 @@ impl State {
             _ => {}
         }
         self.command(command)
+    }
+
+    fn record_replacement(&mut self, name: &str, topic: Option<&str>, position: Position) {
+        let replacements = &mut self.metadata.replacements;
+        self.recent_replacements
+            .get_or_insert_with(|| RecentReplacements::after(replacements))
+            .record(name, topic, position);
+        replacements.record(name, position);
     }
 
     pub(crate) fn reset_offsets(

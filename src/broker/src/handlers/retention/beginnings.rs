@@ -5,17 +5,23 @@
 //!
 //! The records are in the replicated key-value table, which every release can apply. Each is written
 //! in one operation with the group's first offset. A later reset or deletion makes it invalid. The
-//! store tracks those events under a leader of any release.
+//! store tracks those events under a leader of any release. Its checkpoints are less exact than its
+//! memory, so the leader renews the valid records that a restart would make invalid.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
+use quorumlog_api::Failure;
 use quorumlog_protocol::body::connections::Beginning;
 use quorumlog_raft::{Position, WriteKind};
-use quorumlog_store::{Command, READER_BEGINNINGS};
+use quorumlog_store::{Command, READER_BEGINNINGS, Store};
+use tokio::time::sleep;
 
-use super::questions::is_shared;
-use crate::handlers::context::Context;
+use super::Retention;
+use super::offsets::propose;
+use super::questions::{INTERVAL, is_shared};
+use crate::handlers::context::{Context, Proposing};
+use crate::handlers::pending::delivery::PIPELINE;
 
 const RECORDS_MAX: usize = 4096;
 
@@ -37,26 +43,61 @@ pub(crate) fn record(
         return Vec::new();
     };
     let position = node.store.applied_term_and_end().1;
-    let [wall_ms, log_ms] = now(node).map(|now_ms| now_ms.saturating_sub(age_ms));
+    let then = now(node).map(|now_ms| now_ms.saturating_sub(age_ms));
     let key = key(group, topic);
-    let evicted = with_table(node, |table| evictions(table, &key));
+    let evicted = with_table(&node.store, |table| evictions(table, &key));
     let removals = evicted.into_iter().flatten().map(|key| set(key, None));
-    let record = set(key, Some(format!("{wall_ms} {log_ms} {position}")));
-    removals.chain([record]).collect()
+    removals.chain([put(key, then, position)]).collect()
 }
 
 /// Returns when a group started at the end of a topic, if it wants nothing older. A follower returns
 /// nothing, because it may lack a reset.
 pub(crate) fn find(node: &Context, group: &str, topic: &str) -> Option<Beginning> {
-    let (then, position) = with_table(node, |table| parse(table.get(&key(group, topic))?))??;
+    let look = |table: &Table| parse(table.get(&key(group, topic))?);
+    let (then, position) = with_table(&node.store, look)??;
     let is_valid = node.routing.accepts(WriteKind::Reclaim)
         && !node.store.keeps_unread(group, topic)
-        && !node.store.may_have_replaced_offsets(position, group, topic);
+        && node.store.has_kept_offsets(position, group, topic);
     is_valid.then(|| Beginning {
         age_ms: elapsed_ms(then, now(node)),
         wall_ms: then[0],
         has_stepped: node.store.clock().has_stepped_since(then[0]),
     })
+}
+
+/// Renews the records after each reset or deletion. Never returns.
+pub(super) async fn watch(node: Proposing<Retention>) {
+    let mut renewed = 0;
+    loop {
+        sleep(INTERVAL).await;
+        let last = node.store.last_replacement();
+        if last != renewed && node.routing.accepts(WriteKind::Reclaim) {
+            match renew(&node).await {
+                Ok(()) => renewed = last,
+                Err(error) => tracing::debug!(%error, "cannot renew the beginnings of readers"),
+            }
+        }
+    }
+}
+
+async fn renew(node: &Proposing<Retention>) -> Result<(), Failure> {
+    for some in node.blocking(renewals).await?.chunks(PIPELINE.messages_max) {
+        propose(node, some.to_vec()).await?;
+    }
+    Ok(())
+}
+
+fn renewals(store: &Store) -> Vec<Command> {
+    // A replacement that races with a renewal has a later position, and makes the record invalid.
+    let position = store.applied_term_and_end().1;
+    let renewal = |(key, value): (String, String)| {
+        let ((topic, group), (then, since)) = (key.split_once('@')?, parse(&value)?);
+        let is_due = store.may_have_replaced_offsets(since, group, topic)
+            && store.has_kept_offsets(since, group, topic);
+        is_due.then(|| put(key, then, position))
+    };
+    let table = with_table(store, Table::clone).unwrap_or_default();
+    table.into_iter().filter_map(renewal).collect()
 }
 
 /// Wall time can step back, and log time does not advance during an outage. Too small an age would
@@ -94,9 +135,12 @@ fn key(group: &str, topic: &str) -> String {
     format!("{topic}@{group}")
 }
 
-fn with_table<T>(node: &Context, look: impl FnOnce(&Table) -> T) -> Option<T> {
-    node.store
-        .settings(|settings| settings.key_values.get(READER_BEGINNINGS).map(look))
+fn with_table<T>(store: &Store, look: impl FnOnce(&Table) -> T) -> Option<T> {
+    store.settings(|settings| settings.key_values.get(READER_BEGINNINGS).map(look))
+}
+
+fn put(key: String, [wall_ms, log_ms]: [i64; 2], position: Position) -> Command {
+    set(key, Some(format!("{wall_ms} {log_ms} {position}")))
 }
 
 fn set(key: String, value: Option<String>) -> Command {

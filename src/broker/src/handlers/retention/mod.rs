@@ -37,6 +37,7 @@ pub(super) fn start_tasks(node: Proposing<Retention>, tasks: &Tasks) {
         new_topics::watch(node.clone()),
     );
     tasks.spawn("start late readers", late_readers::run(node.clone()));
+    tasks.spawn("renew beginnings", beginnings::watch(node.clone()));
     tasks.spawn("observe filters", agreement::watch(node.clone()));
     tasks.spawn("delete old messages", deletion::run(node));
 }

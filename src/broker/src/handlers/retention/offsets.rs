@@ -208,13 +208,16 @@ pub(super) fn commit((group, topic, queue): &Key, offset: i64, since: Position) 
     }
 }
 
-/// A trim may wait for these commits, so a full disk accepts them.
-async fn propose(node: &Proposing<Retention>, commits: Vec<Command>) -> Result<(), Failure> {
+/// A trim may wait for these commands, so a full disk accepts them.
+pub(super) async fn propose(
+    node: &Proposing<Retention>,
+    commands: Vec<Command>,
+) -> Result<(), Failure> {
     let write = |command: Command| Write {
         kind: WriteKind::Reclaim,
         ..command.into()
     };
-    let writes = commits.into_iter().map(write).collect();
+    let writes = commands.into_iter().map(write).collect();
     delivery::deliver(node, writes).await.map(drop)
 }
 

@@ -11,6 +11,7 @@ use crate::common::prelude::*;
 use crate::common::test_dir;
 use crate::messaging::unread::{LITE_PULL, PUSH, heartbeat, pull_once, stored, update_group};
 use crate::security::fixture::TIMEOUT;
+use crate::storage::salvage::{salvage, set_aside};
 
 async fn send(site: &Site, key: &str) -> i64 {
     put(&site.new, &Message::new(TOPIC, 0, key, "body")).await
@@ -164,6 +165,55 @@ async fn a_record_that_a_leader_of_1_3_0_would_leave_is_invalid() {
     to.request(pop("g").with("initMode", 0)).await.unwrap();
     let value = &record.ext["value"];
     call_ok(&naming, entry(request::PUT_KV_CONFIG).with("value", value)).await;
+    assert_eq!(beginnings(&to).await["g"], Value::Null);
+}
+
+#[apply(simulated)]
+async fn other_deletions_keep_a_beginning_through_restarts_and_revive_no_other() {
+    let setup = Setup::single().with("mappedFileSizeCommitLog", "1048576");
+    let mut cluster = setup.start(TOPIC, 1).await;
+    let mut to = cluster.connect(0).await;
+    for group in ["kept", "reset"] {
+        pull_once(&to, group, PUSH, 0).await;
+    }
+    call_ok(&to, reset("reset")).await;
+    let groups = async |to: &Connection| {
+        let mut all = beginnings(to).await.as_object().unwrap().clone();
+        all.retain(|_, beginning| beginning.is_object());
+        Vec::from_iter(all.keys().cloned())
+    };
+    for _ in 0..2 {
+        for number in 0..100 {
+            let name = format!("other-{number}");
+            update_group(&to, &name, json!({})).await;
+            let delete = Frame::request(request::DELETE_SUBSCRIPTIONGROUP);
+            call_ok(&to, delete.with("groupName", name)).await;
+        }
+        assert_eq!(groups(&to).await, ["kept"]);
+        sleep(Duration::from_secs(2)).await;
+        // The node starts from a checkpoint behind the deletions.
+        for _ in 0..20 {
+            put(&to, &Message::new(TOPIC, 0, "key", vec![0; 200_000])).await;
+        }
+        sleep(Duration::from_secs(2)).await;
+        cluster.restart_all().await;
+        to = cluster.connect(0).await;
+        assert_eq!(groups(&to).await, ["kept"]);
+    }
+}
+
+#[apply(simulated)]
+async fn a_salvage_drops_the_beginnings() {
+    let mut cluster = Setup::single().start(TOPIC, 1).await;
+    let to = cluster.connect(0).await;
+    pull_once(&to, "g", PUSH, 0).await;
+    assert!(beginnings(&to).await["g"].is_object());
+    sleep(Duration::from_secs(2)).await;
+    cluster.kill(&[0]);
+    salvage(&cluster[0].file, &[set_aside(&cluster.store(0))]).unwrap();
+    cluster.restart_dead().await;
+    let to = cluster.connect(0).await;
+    assert_eq!(stored(&to, "g", 0).await, Some(0));
     assert_eq!(beginnings(&to).await["g"], Value::Null);
 }
 

@@ -381,11 +381,14 @@ async fn a_new_group_that_could_not_reach_a_broker_group_starts_there_at_its_own
 async fn the_beginning_of_a_group_outlasts_its_leader_but_not_its_deletion() {
     let mut site = with_old_topic().await;
     sleep(Duration::from_secs(1)).await;
-    for group in ["push", "deleted"] {
+    call_ok(&site.old, put_topic("other")).await;
+    for group in ["push", "reset-elsewhere", "deleted"] {
         pull_once(&site.old, group, PUSH, 0).await;
     }
     update_group(&site.old, "pop", json!({})).await;
     site.old.request(pop("pop")).await.unwrap();
+    call_ok(&site.old, reset("reset-elsewhere").with("topic", "other")).await;
+    sleep(Duration::from_secs(2)).await;
     let delete = Frame::request(request::DELETE_SUBSCRIPTIONGROUP).with("groupName", "deleted");
     call_ok(&site.old, delete.with("cleanOffset", true)).await;
     update_group(&site.old, "deleted", json!({})).await;
@@ -402,7 +405,12 @@ async fn the_beginning_of_a_group_outlasts_its_leader_but_not_its_deletion() {
     done(new.wait_in_sync(TIMEOUT).await);
     site.new = Connection::open(new[0].address, TIMEOUT).await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    for (group, start) in [("push", unread), ("pop", unread), ("deleted", unread - 1)] {
+    for (group, start) in [
+        ("push", unread),
+        ("pop", unread),
+        ("reset-elsewhere", unread),
+        ("deleted", unread - 1),
+    ] {
         assert_eq!(stored(&site.new, group, 0).await, Some(start), "{group}");
     }
 }
