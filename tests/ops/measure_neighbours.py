@@ -10,7 +10,9 @@ the elections, and the leader's peak memory.
 import contextlib
 import time
 from collections import Counter
+from itertools import islice, product
 from pathlib import Path
+from string import ascii_letters
 from tempfile import mkdtemp
 
 import pytest
@@ -26,12 +28,31 @@ UPDATE_CONFIG, LOCK = 25, 41
 TOPIC, GROUP, QUEUES = "costly", "costly", 128
 
 
+def heartbeat(entries):
+    member = dict(groupName=GROUP, messageModel="CLUSTERING", subscriptionDataSet=entries)
+    return dict(clientID="c", consumerDataSet=[member])
+
+
 def heartbeats(address):
     """Names one topic 10,000 times. The first entry has 64 KiB of tags."""
     tags = "||".join(f"{number:06}" for number in range(8192))
     entries = [dict(topic=TOPIC, subString=text, subVersion=1) for text in [tags] + ["*"] * 9999]
-    member = dict(groupName=GROUP, messageModel="CLUSTERING", subscriptionDataSet=entries)
-    return [(admin.HEARTBEAT, {}, dict(clientID="c", consumerDataSet=[member]))]
+    return [(admin.HEARTBEAT, {}, heartbeat(entries))]
+
+
+def many_tags(address):
+    """Names 63 topics with 13,000 tags each, which fill the largest body."""
+    tags = "||".join(map("".join, islice(product(ascii_letters, repeat=3), 0, 130_000, 10)))
+    entries = [dict(topic=f"t{number}", subString=tags, subVersion=1) for number in range(63)]
+    return [(admin.HEARTBEAT, {}, heartbeat(entries))]
+
+
+def fingerprints(address):
+    """Names a group with 10,000 stored topics 1,000 times, without subscriptions."""
+    entries = [dict(topic=f"t{number}", subString="*", subVersion=1) for number in range(10_000)]
+    full = heartbeat(entries) | dict(heartbeatFingerprint=7)
+    short = full | dict(withoutSub=True, consumerDataSet=heartbeat([])["consumerDataSet"] * 1000)
+    return [(admin.HEARTBEAT, {}, full), (admin.HEARTBEAT, {}, short)]
 
 
 def locks(address):
@@ -66,7 +87,7 @@ def memory_cap(node):
         cgroup.rmdir()
 
 
-@pytest.mark.parametrize("case", [heartbeats, locks, settings, filters])
+@pytest.mark.parametrize("case", [heartbeats, many_tags, fingerprints, locks, settings, filters])
 def test_wait(case, groups):
     keys = dict(machineMemoryBytes=MEMORY_MIB << 20, maxSendBytesPerSecond=1 << 20)
     group = groups.start(enablePropertyFilter=True, **keys, **NO_DISK_LIMITS)

@@ -27,8 +27,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::bounds::{ClientsError, check_name};
 use self::bounds::{GROUPS_PER_CLIENT_MAX, check_bounds};
-use self::group::Consumers;
-use self::group::{Channel, Member, MemberConnection};
+use self::group::{Channel, Consumers, Hashed, Member, MemberConnection};
 pub(crate) use self::group::{Connected, Filters, Location};
 use self::state::{Kind, Registration, State, registrations_of};
 use super::subscription::{Registered, SubscriptionData, is_by_tag, selects_all};
@@ -36,6 +35,10 @@ use super::subscription::{Registered, SubscriptionData, is_by_tag, selects_all};
 /// The time without a heartbeat after which a registration is removed (RocketMQ's
 /// `CHANNEL_EXPIRED_TIMEOUT`).
 pub(crate) const EXPIRE_AFTER: Duration = Duration::from_secs(120);
+
+/// A client whose groups have more topics always sends its subscriptions. Its small heartbeat would
+/// otherwise cause a long scan under the lock.
+const SCANNED_TOPICS_MAX: usize = 4096;
 
 fn connected(members: Option<&BTreeMap<String, Member>>) -> Vec<Connected> {
     let all = members.into_iter().flatten();
@@ -86,13 +89,14 @@ impl Registry {
         heartbeat: &Heartbeat,
     ) -> Result<Vec<String>, ClientsError> {
         check_bounds(heartbeat)?;
+        let consumers = Vec::from_iter(heartbeat.consumers.iter().map(Hashed::new));
         let now = Instant::now();
         let client = &heartbeat.client_id;
         let mut state = self.state.write();
         // Subscriptions can outlive their connection, so each holds a permit of its own.
         drop(
             self.quota
-                .acquire(caller.owner(), state.growth(heartbeat))?,
+                .acquire(caller.owner(), state.growth(client, &consumers))?,
         );
         state.register(location, registrations_of(heartbeat), |bytes| {
             self.quota.acquire(caller.owner(), bytes)
@@ -114,9 +118,9 @@ impl Registry {
             groups.insert(group.clone());
         }
         let mut changed = BTreeSet::new();
-        for data in &heartbeat.consumers {
-            if state.consume(data, heartbeat, location, connection(), charge) {
-                changed.insert(data.group.clone());
+        for consumer in &consumers {
+            if state.consume(consumer, heartbeat, location, connection(), charge) {
+                changed.insert(consumer.data.group.clone());
             }
         }
         Ok(changed.into_iter().collect())
@@ -137,12 +141,15 @@ impl Registry {
             return true;
         }
         let state = self.state.read();
-        let is_outdated = |data: &ConsumerData| {
+        let mut scanned = 0;
+        let mut is_outdated = |data: &ConsumerData| {
             let group = state.consumers.get(&data.group)?;
             let known = group.members.get(&heartbeat.client_id)?.fingerprint?;
             let mut topics = group.topics.values();
+            scanned += topics.len();
             Some(
                 known != heartbeat.fingerprint
+                    || scanned > SCANNED_TOPICS_MAX
                     || topics.any(|topic| topic.newest.subscription.is_outdated()),
             )
         };

@@ -1,14 +1,13 @@
 //! Selects the filter of a pull: the pull's own expression, or the subscription from the group's
 //! heartbeats. `protocol::filter` evaluates the expressions.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use quorumlog_api::{Cause, Failure, Language, PullRequest};
 use quorumlog_protocol::body::Subscription;
 use quorumlog_protocol::filter::Filter;
 use quorumlog_protocol::sql::Sql;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum length of a filter expression, in bytes. Expressions stay in memory while their
 /// group is connected or their pull waits.
@@ -85,9 +84,11 @@ pub(crate) fn expression_hash(expression_type: &str, text: &str) -> u64 {
         return xxh3_64(text.as_bytes());
     }
     let tags = text.split("||").map(str::trim);
-    let tags: BTreeSet<_> = tags.filter(|tag| !tag.is_empty() && text != "*").collect();
-    let add = |hash, tag: &str| xxh3_64_with_seed(tag.as_bytes(), hash);
-    tags.into_iter().fold(1, add)
+    let tags = tags.filter(|tag| !tag.is_empty() && text != "*");
+    let mut hashes = Vec::from_iter(tags.map(|tag| xxh3_64(tag.as_bytes())));
+    hashes.sort_unstable();
+    hashes.dedup();
+    hashes.into_iter().fold(1, u64::wrapping_add)
 }
 
 fn check_enabled(expression_type: &str, sql: bool) -> Result<(), Failure> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorumlog_api::{Caller, ClientChannel};
 use quorumlog_limits::Permit;
-use quorumlog_protocol::body::{ConsumeType, MessageModel, Subscription};
+use quorumlog_protocol::body::{ConsumeType, ConsumerData, MessageModel, Subscription};
 use tokio::time::Instant;
 
 use super::bounds::subscription_bytes;
@@ -29,6 +29,24 @@ pub(crate) enum Location {
     Local(u64),
     /// A record that the nodes behind a group address share, by its number at this node.
     Remote(u64),
+}
+
+/// A consumer entry of a heartbeat. Its filters are hashed before the registry is locked.
+pub(super) struct Hashed<'a> {
+    pub data: &'a ConsumerData,
+    /// Each subscription with its [`filter_hash`].
+    pub subscriptions: Vec<(&'a Subscription, u64)>,
+}
+
+impl Hashed<'_> {
+    pub fn new(data: &ConsumerData) -> Hashed<'_> {
+        let subscriptions = data.subscriptions.iter();
+        let subscriptions = subscriptions.map(|one| (one, filter_hash(one))).collect();
+        Hashed {
+            data,
+            subscriptions,
+        }
+    }
 }
 
 /// A consumer group with at least one member.
@@ -120,18 +138,18 @@ impl Consumers {
     /// Calls `on_change` with each topic whose waiting polls may now have an outdated filter.
     pub fn subscribe(
         &mut self,
-        subscriptions: &[Subscription],
+        subscriptions: &[(&Subscription, u64)],
         before: &Filters,
         charge: impl Fn(u64) -> Permit,
         on_change: impl Fn(&str),
     ) -> Filters {
         let mut filters = Filters::new();
-        for data in subscriptions {
+        for &(data, hash) in subscriptions {
             // A heartbeat may name a topic twice.
             let Entry::Vacant(first) = filters.entry(data.topic.clone()) else {
                 continue;
             };
-            let hash = *first.insert(filter_hash(data));
+            first.insert(hash);
             let known = self.topics.get(&data.topic);
             let same = known.and_then(|known| known.filters.get(&hash));
             let is_new = same.is_none();

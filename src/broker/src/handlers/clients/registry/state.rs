@@ -4,12 +4,11 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_limits::{Exceeded, Permit};
-use quorumlog_protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription};
+use quorumlog_protocol::body::{Heartbeat, MessageModel, Subscription};
 
 use super::bounds::{ClientsError, REGISTRATION_BYTES, subscription_bytes, topic_list_bytes};
 use super::filter_changes::FilterChanges;
-use super::group::{Consumers, Location, Member, MemberConnection, remove_connection};
-use crate::handlers::clients::subscription::filter_hash;
+use super::group::{Consumers, Hashed, Location, Member, MemberConnection, remove_connection};
 
 #[derive(Default)]
 pub(super) struct State {
@@ -87,29 +86,30 @@ impl State {
     }
 
     /// Returns the bytes by which the subscriptions of a heartbeat would grow the registry.
-    pub fn growth(&self, heartbeat: &Heartbeat) -> u64 {
-        let of_group = |data: &ConsumerData| {
+    pub fn growth(&self, client: &str, consumers: &[Hashed<'_>]) -> u64 {
+        let of_group = |consumer: &Hashed<'_>| {
+            let data = consumer.data;
             let group = self.consumers.get(&data.group);
-            let member = group.and_then(|group| group.members.get(&heartbeat.client_id));
+            let member = group.and_then(|group| group.members.get(client));
             let held = member
                 .and_then(|member| member.topics_permit.as_ref())
                 .map_or(0, Permit::amount);
-            let of_topic = |new: &Subscription| {
+            let of_topic = |&(new, hash): &(&Subscription, u64)| {
                 let known = group.and_then(|group| group.topics.get(&new.topic));
                 // A subscription replaces an entry that has its filter, or only its member.
                 let replaced = known.and_then(|topic| {
                     let own = || topic.filters.get(member?.topics.get(&new.topic)?);
-                    let same = topic.filters.get(&filter_hash(new));
+                    let same = topic.filters.get(&hash);
                     same.or_else(|| own().filter(|(_, members)| *members == 1))
                 });
                 let held =
                     replaced.map_or(0, |(old, _)| subscription_bytes(&old.subscription.data));
                 subscription_bytes(new).saturating_sub(held)
             };
-            let of_topics: u64 = data.subscriptions.iter().map(of_topic).sum();
+            let of_topics: u64 = consumer.subscriptions.iter().map(of_topic).sum();
             of_topics + topic_list_bytes(&data.subscriptions).saturating_sub(held)
         };
-        heartbeat.consumers.iter().map(of_group).sum()
+        consumers.iter().map(of_group).sum()
     }
 
     pub fn member(&self, registration: &Registration) -> Option<&Member> {
@@ -124,13 +124,13 @@ impl State {
     /// changed.
     pub fn consume(
         &mut self,
-        data: &ConsumerData,
+        consumer: &Hashed<'_>,
         heartbeat: &Heartbeat,
         location: Location,
         connection: Box<MemberConnection>,
         charge: impl Fn(u64) -> Permit,
     ) -> bool {
-        let client = &heartbeat.client_id;
+        let (data, client) = (consumer.data, &heartbeat.client_id);
         let group = self
             .consumers
             .entry(data.group.clone())
@@ -156,7 +156,7 @@ impl State {
         member.topics_permit = Some(charge(topic_list_bytes(&data.subscriptions)));
         let (before, count) = (std::mem::take(&mut member.topics), group.topics.len());
         let on_change = |topic: &str| self.filter_changes.announce(&data.group, topic);
-        let filters = group.subscribe(&data.subscriptions, &before, charge, on_change);
+        let filters = group.subscribe(&consumer.subscriptions, &before, charge, on_change);
         let with_both = group.topics.len();
         group
             .members

@@ -200,6 +200,20 @@ fn a_heartbeat_does_not_scan_the_topics_of_other_members() {
 }
 
 #[test]
+fn a_small_heartbeat_causes_no_long_scan_for_outdated_topics() {
+    let clients = registry();
+    let topics = (0..SCANNED_TOPICS_MAX).map(|n| subscription(&format!("t{n}"), "*", 1));
+    let mut beat = heartbeat("a", vec![consumer("g", topics.collect())]);
+    beat.fingerprint = 7;
+    clients.heartbeat(&channel(1), CALLER, &beat).unwrap();
+    beat.without_subscriptions = true;
+    for (entries, needs_subscriptions) in [(1, false), (2, true)] {
+        beat.consumers = vec![consumer("g", Vec::new()); entries];
+        assert_eq!(clients.needs_subscriptions(&beat), needs_subscriptions);
+    }
+}
+
+#[test]
 fn a_client_with_two_connections_is_one_member_until_the_last_is_gone() {
     let clients = registry();
     let (listener, front) = (channel(1), channel(2));
