@@ -17,6 +17,8 @@ use super::resource::{Exceeded, Gauge};
 const BURST: Duration = Duration::from_secs(1);
 /// The longest pause after a write. The heartbeats of its connection wait too.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The number of connections of one owner whose pauses keep it within its rate.
+const PAUSED_CONNECTIONS: f64 = 256.0;
 /// The other writes may have this multiple of the rate of sends, because one consumer acknowledges
 /// the messages of many producers.
 const COMMAND_RATE_FACTOR: f64 = 4.0;
@@ -101,6 +103,12 @@ impl SendRate {
         }
         let (Ok(debt) | Err(debt)) = self.commands.count(owner, bytes);
         Some(debt.checked_sub(BURST)?.min(PAUSE_MAX))
+    }
+
+    /// Returns the longest pause that a write of `bytes` bytes may cause. A connection with small
+    /// writes would otherwise wait for the owner's whole debt after each of them.
+    pub fn share_of_pause(&self, bytes: usize) -> Duration {
+        Duration::from_secs_f64(bytes as f64 * PAUSED_CONNECTIONS / self.commands.rate)
     }
 
     fn admit_to(

@@ -5,6 +5,7 @@ use quorumlog_protocol::codes::request;
 use tokio::time::Instant;
 
 use crate::common::prelude::*;
+use crate::messaging::unread::update_group;
 
 #[apply(simulated)]
 async fn repeated_locks_are_delayed_and_leave_the_budget_of_sends() {
@@ -34,4 +35,36 @@ async fn repeated_locks_are_delayed_and_leave_the_budget_of_sends() {
         (expected..2.0 * expected).contains(&took),
         "{took} s for {mebibytes} MiB"
     );
+}
+
+#[apply(simulated)]
+async fn unregistrations_are_delayed_but_small_writes_beside_them_hold_back_no_send() {
+    const REQUESTS: usize = 1000;
+    let setup = Setup::default().with("maxSendBytesPerSecond", "1048576");
+    let cluster = setup.start("t", 16).await;
+    let unregister = Frame::request(request::UNREGISTER_CLIENT)
+        .with("clientID", "c".repeat(1000))
+        .with("consumerGroup", "h".repeat(1000));
+    let flood = async |_| {
+        let to = cluster.connect_leader().await;
+        for _ in 0..REQUESTS / 100 {
+            join_all((0..100).map(|_| call_ok(&to, unregister.clone()))).await;
+        }
+    };
+    let bystander = async {
+        let to = cluster.connect_leader().await;
+        update_group(&to, "g", json!({})).await;
+        sleep(Duration::from_secs(2)).await;
+        let begun = Instant::now();
+        for queue in 0..16 {
+            to.commit_offset("g", "t", queue, 0).await.unwrap();
+        }
+        put(&to, &Message::new("t", 0, "key", "body")).await;
+        begun.elapsed()
+    };
+    let begun = Instant::now();
+    let (_, waited) = tokio::join!(join_all((0..16).map(flood)), bystander);
+    // The budget is 4 MiB per second, and the log gets 30 MiB.
+    assert!(begun.elapsed().as_secs() >= 5, "{:?}", begun.elapsed());
+    assert!(waited < Duration::from_millis(500), "{waited:?}");
 }

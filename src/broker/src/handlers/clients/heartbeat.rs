@@ -168,6 +168,7 @@ fn unlock_all(
             .limits
             .write_queue
             .acquire(request.caller.owner(), bytes as u64)?;
+        routing.charge(request);
         let command = Command::UnlockAll {
             group: group.into(),
             client: client.into(),

@@ -172,6 +172,11 @@ impl PullOffsets {
         if offset == recent.map_or_else(|| self.stored(&key), |(latest, _)| *latest) {
             return;
         }
+        // No pause bounds these writes. The client also commits its offsets explicitly.
+        let rate = &self.routing.limits.send_rate;
+        if rate.pause_after(caller.owner(), 0).is_some() && self.stored(&key).is_some() {
+            return;
+        }
         let request = Request::new(ClientRequest::CommitOffset(commit), caller, Instant::now());
         if let Some(successor) = table.open.get_mut(&key) {
             *successor = Some(request);

@@ -138,15 +138,24 @@ impl Routing {
         self.proposer.lock_waits()
     }
 
+    /// Counts a write other than a send, and pauses its connection if the owner is beyond its rate.
+    pub(crate) fn charge(&self, request: &Request) {
+        let rate = &self.limits.send_rate;
+        let pause = rate.pause_after(request.caller.owner(), request.wire_bytes);
+        if let Some((channel, time)) = request.channel.as_ref().zip(pause) {
+            channel.pause(match request.body {
+                // The request is small, but its copy of the message may be large.
+                ClientRequest::SendBack(_) => time,
+                _ => time.min(rate.share_of_pause(request.wire_bytes)),
+            });
+        }
+    }
+
     /// Appends an admitted write to the write stream.
     pub(crate) fn submit(&self, mut request: Request, responder: Box<dyn Responder>) {
         let is_own = request.caller.owner() == Owner::Node;
         if !matches!(request.body, ClientRequest::Send(_)) {
-            let rate = &self.limits.send_rate;
-            let pause = rate.pause_after(request.caller.owner(), request.wire_bytes);
-            if let Some((channel, time)) = request.channel.as_ref().zip(pause) {
-                channel.pause(time);
-            }
+            self.charge(&request);
         }
         // The connections' flow control bounds the small writes of a leader's own clients.
         request.is_counted =
