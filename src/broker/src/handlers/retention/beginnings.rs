@@ -36,13 +36,14 @@ pub(crate) fn record(
     topic: &str,
     age_ms: impl FnOnce() -> Option<i64>,
 ) -> Vec<Command> {
+    // A reset that the next check misses has a later position.
+    let position = node.store.applied_term_and_end().1;
     if node.store.has_offsets(group, topic) || !is_shared(topic) {
         return Vec::new();
     }
     let Some(age_ms) = age_ms() else {
         return Vec::new();
     };
-    let position = node.store.applied_term_and_end().1;
     let then = now(node).map(|now_ms| now_ms.saturating_sub(age_ms));
     let key = key(group, topic);
     let evicted = with_table(&node.store, |table| evictions(table, &key));
