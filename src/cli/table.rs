@@ -3,12 +3,28 @@
 use indicatif::HumanCount;
 use unicode_width::UnicodeWidthStr;
 
+/// Returns whether a character commands a terminal, or reorders the text that follows it.
+fn is_control(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// Escapes the control characters other than `kept`, so that a user's text cannot command a terminal.
 pub(super) fn printable(text: &str, kept: &[char]) -> String {
+    escaped(text, kept, |char| char.escape_default().to_string())
+}
+
+/// Returns one line of JSON. JSON itself requires no escape for the control characters above U+001F.
+pub(super) fn printable_json(json: &serde_json::Value) -> String {
+    escaped(&json.to_string(), &[], |char| {
+        format!("\\u{:04x}", u32::from(char))
+    })
+}
+
+fn escaped(text: &str, kept: &[char], escape: impl Fn(char) -> String) -> String {
     let mut shown = String::with_capacity(text.len());
     for char in text.chars() {
-        match char.is_control() && !kept.contains(&char) {
-            true => shown.extend(char.escape_default()),
+        match is_control(char) && !kept.contains(&char) {
+            true => shown += &escape(char),
             false => shown.push(char),
         }
     }
@@ -54,6 +70,13 @@ pub(super) fn thousands(number: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn neither_text_nor_json_has_a_control_character() {
+        let text = "é\u{1b}\u{9b}\u{202e}";
+        assert_eq!(printable(text, &[]), r"é\u{1b}\u{9b}\u{202e}");
+        assert_eq!(printable_json(&text.into()), r#""é\u001b\u009b\u202e""#);
+    }
 
     #[test]
     fn columns_are_aligned_without_trailing_spaces() {

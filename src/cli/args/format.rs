@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::CliError;
-use crate::table::printable_lines;
+use crate::table::{printable_json, printable_lines};
 
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub(crate) struct Format {
@@ -44,7 +44,7 @@ pub(crate) fn to_json(output: &impl Serialize) -> Value {
 /// Prints `json` or `text` and a newline. Exits with status 141, like SIGPIPE, on a closed pipe.
 pub(crate) fn print(as_json: bool, json: &impl Serialize, text: &str) -> Result<(), CliError> {
     let written = if as_json {
-        writeln!(std::io::stdout(), "{}", to_json(json))
+        writeln!(std::io::stdout(), "{}", printable_json(&to_json(json)))
     } else {
         writeln!(std::io::stdout(), "{}", printable_lines(text))
     };

@@ -30,7 +30,7 @@ use self::security::{mismatched_secrets, public_secrets, uncertified_addresses};
 use super::routes::RouteCost;
 use crate::args::Format;
 use crate::client::{Identity, group_report};
-use crate::serve;
+use crate::{serve, table};
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -59,7 +59,10 @@ pub(crate) struct Examined {
 pub(crate) fn run(args: &DoctorArgs) -> ExitCode {
     let findings = examine(&args.config).findings;
     if args.format.json {
-        serve::print_line(io::stdout(), &serde_json::json!(findings).to_string());
+        serve::print_line(
+            io::stdout(),
+            &table::printable_json(&serde_json::json!(findings)),
+        );
     } else {
         for finding in &findings {
             serve::print_line(io::stdout(), &finding.to_string());

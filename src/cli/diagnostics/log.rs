@@ -39,7 +39,7 @@ pub(crate) fn dump(
         damaged += u64::from(units.is_err());
         if written.is_ok() {
             written = if format.json && !messages {
-                writeln!(out, "{}", entry_json(entry, &units))
+                writeln!(out, "{}", table::printable_json(&entry_json(entry, &units)))
             } else {
                 out.write_all(entry_lines(entry, &units, messages).as_bytes())
             };
@@ -205,6 +205,7 @@ fn entry_lines(
         Ok(units) => units_text(units),
         Err(error) => format!("DAMAGED: {error}"),
     };
+    let what = table::printable(&what, &[]);
     format!(
         "{file} byte {} position {} entry {} {} {} bytes{what}\n",
         entry.offset,
@@ -244,7 +245,7 @@ fn units_text(units: &[Described<'_>]) -> String {
 fn record_line(entry: &Inspected<'_>, record: &Record<'_>) -> String {
     let mut json = record_json(record);
     json["entry"] = entry.id.index.into();
-    format!("{json}\n")
+    table::printable_json(&json) + "\n"
 }
 
 fn findings_text(report: &Report) -> String {

@@ -57,6 +57,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_endless_file_is_refused() {
+        let error = ExternalCluster::read("/dev/zero".as_ref()).unwrap_err();
+        assert!(error.to_string().contains("more than 1 MiB"), "{error}");
+    }
+
+    #[test]
     fn the_plan_lists_the_commands_that_may_run_and_the_missing_commands() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("group.conf");

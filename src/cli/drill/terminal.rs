@@ -25,13 +25,18 @@ fn is_json() -> bool {
 /// verdict.
 pub(super) fn print_json(result: &impl serde::Serialize) {
     if is_json() {
-        let _ = writeln!(std::io::stdout(), "{}", serde_json::json!(result));
+        let _ = writeln!(
+            std::io::stdout(),
+            "{}",
+            crate::table::printable_json(&serde_json::json!(result))
+        );
     }
 }
 
 /// Prints a line and ignores write errors: a drill must undo its faults even if its output is
 /// closed. With `--json`, the line goes to standard error.
 pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
+    let line = crate::table::printable(&line.to_string(), &['\n', '\t']);
     let _ = if is_json() {
         writeln!(std::io::stderr(), "{line}")
     } else {

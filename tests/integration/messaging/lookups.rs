@@ -307,3 +307,15 @@ async fn a_query_prints_no_control_character_of_a_message() {
         "{found:?}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore]
+async fn a_dump_of_the_log_prints_no_control_character_of_a_client() {
+    let cluster = Setup::of(1).start(TOPIC, 1).await;
+    let unregister =
+        Frame::request(quorumlog_protocol::codes::request::UNREGISTER_CLIENT).with("clientID", "c");
+    let unregister = unregister.with("consumerGroup", "g\u{1b}[2J\nforged");
+    call_ok(&cluster.connect(0).await, unregister).await;
+    let dump = cli(&format!("log dump --force {}", cluster.store(0).display())).finish();
+    assert!(dump.stdout.contains("g\\u{1b}[2J\\nforged"), "{dump:?}");
+}

@@ -6,6 +6,7 @@ pub mod commands;
 mod silence;
 
 use std::collections::BTreeMap;
+use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,8 @@ use super::kind::{Kind, Verb};
 use crate::wire::resolve;
 use crate::workload::Node;
 use commands::{CommandError, Commands};
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// An externally managed replica group. Clones share the pending repairs, so one clone can repair a
 /// fault that another injected.
@@ -69,7 +72,12 @@ impl ExternalCluster {
     ///
     /// Fails if the file is unreadable, invalid or incomplete.
     pub fn read(path: &Path) -> Result<ExternalCluster, ExternalClusterError> {
-        let text = fs_err::read_to_string(path)?;
+        let mut file = fs_err::File::open(path)?.take(FILE_BYTES_MAX + 1);
+        let text = io::read_to_string(&mut file)?;
+        if file.limit() == 0 {
+            let why = format!("{} has more than 1 MiB. Check the path", path.display());
+            return Err(io::Error::other(why).into());
+        }
         ExternalCluster::parse(path, &text)
     }
 

@@ -346,7 +346,7 @@ impl Machines for Ssh {
 
     fn show(&mut self, line: &str) {
         // A closed output must not end the run between two steps.
-        let _ = writeln!(io::stdout(), "{line}");
+        crate::serve::print_line(io::stdout(), line);
     }
 }
 

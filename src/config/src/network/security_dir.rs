@@ -41,7 +41,7 @@ pub(crate) fn imply_users(source: &mut Source<'_>) -> Result<(), ConfigError> {
     if source.flag("authenticationEnabled")? {
         source.imply(KEY, "authorizationEnabled", "true");
     }
-    match std::fs::read_to_string(&file) {
+    match quorumlog_runtime::input::read_text(&file) {
         Ok(admin) => source.imply(KEY, "initAuthenticationUser", &admin),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => {
