@@ -60,3 +60,22 @@ fn a_follower_that_returns_catches_up_without_a_break() {
     let totals: Vec<_> = totals.skip_while(|total| *total == 0).take(20).collect();
     assert!(totals.last() > Some(&(2 << 20)), "{totals:?}");
 }
+
+/// The replica lacks less than `haMaxGapNotInSync`, and needs 16 s at 50 Mbit/s.
+#[test]
+#[ignore = "is a long simulation"]
+fn sends_stop_waiting_for_a_replica_that_catches_up() {
+    let mut group = start_with(wide_zones(2), "allAckInSyncStateSet=true\n");
+    let (leader, follower) = (group.machine(LEADER), group.machine(FOLLOWER));
+    group.network().cut(leader, follower);
+    group.network().reset(leader, follower);
+    group.run_for(3000);
+    let backlog = paced(&mut group, LEADER, 100, 30, |_| send(1 << 20));
+    group.join(&backlog).assert_acknowledged_within(2500);
+    group.network().set_bandwidth(leader, follower, Some(6250));
+    group.network().restore(leader, follower);
+    paced(&mut group, LEADER, 70, 100, |_| send(100));
+    group.run_for(7000);
+    let sends = paced(&mut group, LEADER, 150, 100, |_| send(100));
+    group.join(&sends).assert_acknowledged_within(100);
+}

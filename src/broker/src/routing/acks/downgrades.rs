@@ -57,7 +57,9 @@ impl Downgrades {
             Copies::AllInSync => usize::MAX,
         };
         let is_slow = |node: &NodeId| {
-            speeds.get(node).is_some_and(|speed| speed.is_slow) || self.0.contains_key(node)
+            // A replica that catches up confirms no send in time, even on a supported link.
+            let is_slow = |speed: &Speed| speed.is_slow || speed.gains;
+            speeds.get(node).is_some_and(is_slow) || self.0.contains_key(node)
         };
         let mut slow: Vec<NodeId> = in_sync.iter().copied().filter(is_slow).collect();
         if in_sync.len() - slow.len() >= wanted || sabotage::on(Sabotage::SlowReplicaInSync) {
@@ -88,7 +90,7 @@ mod tests {
     use super::*;
 
     /// Returns the removed nodes. The leader is node 0. A replica is `s`low, `t`rails in a flood,
-    /// is `l`ate, `f`ast, or unresponsive (`-`). A later replica has waited for longer.
+    /// `g`ains on the log, is `l`ate, `f`ast, or unresponsive (`-`). A later replica has waited for longer.
     fn removed(
         state: &mut Downgrades,
         keys: (Copies, usize, usize),
@@ -105,7 +107,8 @@ mod tests {
             let speed = Speed {
                 wait: Duration::from_secs(node),
                 is_slow: letter == 's',
-                trails: "st".contains(letter),
+                trails: "stg".contains(letter),
+                gains: letter == 'g',
                 is_late: letter != 'f',
                 ..Speed::default()
             };
@@ -132,6 +135,8 @@ mod tests {
             ((Exactly(2), 1, 1), "s", ""),
             ((Exactly(2), 2, 1), "s", ""),
             ((AllInSync, 1, 2), "sf", "1"),
+            ((AllInSync, 1, 2), "gt", "1"),
+            ((Exactly(2), 1, 1), "g", ""),
             ((AllInSync, 1, 2), "ss", "2"),
             ((AllInSync, 3, 2), "sf", ""),
         ] {
