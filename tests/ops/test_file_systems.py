@@ -1,4 +1,4 @@
-"""Forced deletion with default keys on file systems that free space in different ways."""
+"""Forced deletion with default thresholds on file systems that free space in different ways."""
 
 import shutil
 import time
@@ -25,7 +25,7 @@ def load(node, seconds, rate):
 @pytest.fixture(params=["ext4", "xfs", "btrfs"])
 def node(request, groups):
     """Starts a broker with a log of 640 MiB, on a disk of 8 GiB."""
-    group = groups.prepare(1, mode=no_mode)
+    group = groups.prepare(1, mode=no_mode, cleanFileForciblyEnable=True)
     [node] = group.nodes
     node.mount_disk(f"mkfs.{request.param}", *["-m0"] * (request.param == "ext4"))
     group.start().wait_for("healthy")
