@@ -8,7 +8,7 @@
 /// Prints a line to standard error. The text of users and servers in it cannot command a terminal.
 macro_rules! note {
     ($($format:tt)*) => {
-        eprintln!("{}", $crate::table::printable(&format!($($format)*), &['\n', '\t']))
+        eprintln!("{}", $crate::table::printable_text(&format!($($format)*)))
     };
 }
 

@@ -378,7 +378,7 @@ fn watch_parent(exited: oneshot::Sender<()>) {
 /// Writes a line and ignores errors. Unlike `println!`, it does not panic if the output is a full
 /// disk or a closed pipe.
 pub(super) fn print_line(mut to: impl Write, line: &str) {
-    let _ = writeln!(to, "{}", crate::table::printable(line, &['\n', '\t']));
+    let _ = writeln!(to, "{}", crate::table::printable_text(line));
 }
 
 /// Aborts the process on any panic. A node that has lost a task must not appear healthy.

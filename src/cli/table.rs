@@ -31,9 +31,14 @@ fn escaped(text: &str, kept: &[char], escape: impl Fn(char) -> String) -> String
     shown
 }
 
+/// Like [`printable`], for text that has lines and tabs of its own.
+pub(super) fn printable_text(text: &str) -> String {
+    printable(text, &['\n', '\t'])
+}
+
 /// Returns a command's whole output for a terminal, without its last line break.
 pub(super) fn printable_lines(text: &str) -> String {
-    printable(text.trim_end_matches('\n'), &['\n', '\t'])
+    printable_text(text.trim_end_matches('\n'))
 }
 
 /// Renders a heading and rows as left-aligned columns, two spaces apart, without trailing spaces.

@@ -36,7 +36,7 @@ pub(super) fn print_json(result: &impl serde::Serialize) {
 /// Prints a line and ignores write errors: a drill must undo its faults even if its output is
 /// closed. With `--json`, the line goes to standard error.
 pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
-    let line = crate::table::printable(&line.to_string(), &['\n', '\t']);
+    let line = crate::table::printable_text(&line.to_string());
     let _ = if is_json() {
         writeln!(std::io::stderr(), "{line}")
     } else {
