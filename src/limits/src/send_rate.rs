@@ -105,6 +105,11 @@ impl SendRate {
         Some(debt.checked_sub(BURST)?.min(PAUSE_MAX))
     }
 
+    /// Returns the time for which the owner's next request waits, and counts nothing.
+    pub fn pause_of(&self, owner: Owner) -> Option<Duration> {
+        self.pause_after(owner, 0)
+    }
+
     /// Returns the longest pause that a write of `bytes` bytes may cause. A connection with small
     /// writes would otherwise wait for the owner's whole debt after each of them.
     pub fn share_of_pause(&self, bytes: usize) -> Duration {

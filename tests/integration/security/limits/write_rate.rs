@@ -68,3 +68,41 @@ async fn unregistrations_are_delayed_but_small_writes_beside_them_hold_back_no_s
     assert!(begun.elapsed().as_secs() >= 5, "{:?}", begun.elapsed());
     assert!(waited < Duration::from_millis(500), "{waited:?}");
 }
+
+#[apply(simulated)]
+async fn pulls_commit_no_offsets_beyond_the_budget() {
+    let setup = Setup::default().with("maxSendBytesPerSecond", "1048576");
+    let cluster = setup.start("t", 1).await;
+    let to = cluster.connect_leader().await;
+    for key in ["a", "b"] {
+        put(&to, &Message::new("t", 0, key, "body")).await;
+    }
+    update_group(&to, "g", json!({})).await;
+    to.commit_offset("g", "t", 0, 0).await.unwrap();
+    let offset_after_pull = async || {
+        let pull = Pull {
+            commit: Some(1),
+            ..Pull::new("g", "t", 0, 1)
+        };
+        to.pull(&pull).await.unwrap();
+        sleep(Duration::from_millis(200)).await;
+        to.consumer_offset("g", "t", 0).await.unwrap()
+    };
+    let unregister = Frame::request(request::UNREGISTER_CLIENT)
+        .with("clientID", "c".repeat(1000))
+        .with("consumerGroup", "h".repeat(1000));
+    let flood = async |_| {
+        let to = cluster.connect_leader().await;
+        for _ in 0..10 {
+            join_all((0..100).map(|_| call_ok(&to, unregister.clone()))).await;
+        }
+    };
+    let meanwhile = async {
+        sleep(Duration::from_secs(2)).await;
+        offset_after_pull().await
+    };
+    let (_, during) = tokio::join!(join_all((0..16).map(flood)), meanwhile);
+    assert_eq!(during, Some(0));
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(offset_after_pull().await, Some(1));
+}

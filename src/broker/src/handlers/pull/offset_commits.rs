@@ -174,7 +174,7 @@ impl PullOffsets {
         }
         // No pause bounds these writes. The client also commits its offsets explicitly.
         let rate = &self.routing.limits.send_rate;
-        if rate.pause_after(caller.owner(), 0).is_some() && self.stored(&key).is_some() {
+        if rate.pause_of(caller.owner()).is_some() && self.stored(&key).is_some() {
             return;
         }
         let request = Request::new(ClientRequest::CommitOffset(commit), caller, Instant::now());

@@ -147,7 +147,7 @@ impl Call {
     /// Waits until flow control permits a write that is not a send.
     pub async fn wait_for_command(&self) {
         let rate = &self.node().routing.limits.send_rate;
-        if let Some(time) = rate.pause_after(self.caller.owner(), 0) {
+        if let Some(time) = rate.pause_of(self.caller.owner()) {
             Box::pin(sleep(time)).await;
         }
         let account = &self.connection.memory.account;
