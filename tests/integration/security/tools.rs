@@ -268,6 +268,27 @@ fn the_doctor_finds_each_public_file_with_a_password() {
 
 #[test]
 #[ignore = "takes seconds"]
+fn the_doctor_refuses_an_endless_file_and_prints_no_control_character() {
+    let dir = secure_node("");
+    let admin = dir.path().join("keys/node/admin.json");
+    std::fs::remove_file(&admin).unwrap();
+    std::os::unix::fs::symlink("/dev/zero", admin).unwrap();
+    let (_, output) = run(dir.path(), "doctor -c node.conf");
+    assert!(output.contains("more than 64 MiB"), "{output}");
+
+    std::fs::write(dir.path().join("f"), "flushDiskType=\u{9b}2J").unwrap();
+    for (words, escaped) in [
+        ("doctor -c f", r"\u{9b}"),
+        ("doctor -c f --json", r"\u009b"),
+    ] {
+        let (_, output) = run(dir.path(), words);
+        assert!(output.contains(escaped), "{output}");
+        assert!(!output.contains('\u{9b}'), "{output}");
+    }
+}
+
+#[test]
+#[ignore = "takes seconds"]
 fn the_doctor_finds_a_certificate_without_the_group_address() {
     let dir = secure_node("brokerGroupAddress=mq.example.com:10911");
     let doctor = || run(dir.path(), "doctor -c node.conf").1;
