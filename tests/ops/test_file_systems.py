@@ -8,6 +8,7 @@ import pytest
 from harness.groups import no_mode
 from harness.load import Producer, sending
 from harness.processes import run
+from harness.waiting import wait_for
 
 MIB = 1 << 20
 SEND_BYTES = 128 << 10
@@ -37,6 +38,8 @@ def node(request, groups):
 
 def fill(node):
     """Raises the disk usage to the threshold of forced deletion."""
+    # Until a commit, btrfs counts the newest segments as free space.
+    run("sync", "--file-system", node.store)
     disk = shutil.disk_usage(node.store)
     run("fallocate", f"--length={disk.free - disk.total * 15 // 100}", node.store.parent / "other")
 
@@ -52,6 +55,6 @@ def test_deletion_stops_while_links_keep_the_space(node):
     run("cp", "-al", node.store / "log", node.store.parent / "links")
     fill(node)
     load(node, 60, BYTES_PER_SECOND)
-    report = node.own_report()
-    assert 0 < report["first_position"] < LOG_BYTES / 4
-    assert report["deletion_effect"] == "frees_nothing"
+    # Btrfs shows the usage up to 30 s late, and the verdict takes 40 s.
+    wait_for(lambda: node.own_report()["deletion_effect"], "frees_nothing", seconds=30)
+    assert 0 < node.own_report()["first_position"] < LOG_BYTES / 4

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The bytes that this process has preallocated. A new segment would hide the space of a deleted one.
 static ALLOCATED: AtomicU64 = AtomicU64::new(0);
+/// The number of attempts to measure the free space between two preallocations.
+const MEASUREMENTS_MAX: usize = 3;
 
 /// Records that this process has preallocated `bytes`.
 pub(super) fn note_allocation(bytes: u64) {
@@ -46,10 +48,22 @@ pub(super) fn gain(
     step: impl FnOnce() -> io::Result<()>,
 ) -> io::Result<u64> {
     let dir = path.parent().unwrap_or(path);
-    let allocated = ALLOCATED.load(Ordering::Relaxed);
-    let before = free_bytes(dir).unwrap_or(u64::MAX);
+    let before = free_or_allocated(|| free_bytes(dir)).unwrap_or(u64::MAX);
     step()?;
-    let after = free_bytes(dir).unwrap_or(0);
-    let taken = ALLOCATED.load(Ordering::Relaxed) - allocated;
-    Ok(after.saturating_add(taken).saturating_sub(before))
+    let after = free_or_allocated(|| free_bytes(dir)).unwrap_or(0);
+    Ok(after.saturating_sub(before))
+}
+
+/// Returns the sum of the free bytes and [`ALLOCATED`], which a preallocation does not change.
+fn free_or_allocated(free_bytes: impl Fn() -> io::Result<u64>) -> io::Result<u64> {
+    let mut sum = 0;
+    for _ in 0..MEASUREMENTS_MAX {
+        let allocated = ALLOCATED.load(Ordering::Relaxed);
+        sum = free_bytes()?.saturating_add(allocated);
+        // The free bytes may or may not reflect a concurrent preallocation.
+        if ALLOCATED.load(Ordering::Relaxed) == allocated {
+            break;
+        }
+    }
+    Ok(sum)
 }

@@ -5,6 +5,8 @@
 //!
 //! Btrfs frees space only when it commits a transaction, by default every 30 s. Steps would gain
 //! nothing there, and retention must know the effect of a deletion. It therefore forces that commit.
+//! New allocations also count only after a commit, so another commit precedes the deletion. They
+//! would otherwise hide its effect.
 //!
 //! # Safety
 //!
@@ -60,12 +62,12 @@ pub(super) fn remove(files: &dyn Files, path: &Path, is_gradual: bool) -> io::Re
         if is_gradual {
             let _ = File::open(path).and_then(|file| lock_exclusively(&file, READERS_WAIT));
         }
-        let returned = gain(free_bytes, path, || {
-            std::fs::remove_file(path)?;
+        let committed_free_bytes = |dir: &Path| {
             // Without the commit, the space returns later.
             let _ = File::open(dir).map(rustix::fs::syncfs);
-            Ok(())
-        })?;
+            free_bytes(dir)
+        };
+        let returned = gain(committed_free_bytes, path, || std::fs::remove_file(path))?;
         return Ok(Freed {
             allocated,
             returned,
