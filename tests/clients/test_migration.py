@@ -115,7 +115,7 @@ def test_attributes_follow_a_move_or_are_named(move):
     master = move.start_both(1, mode=no_mode)
     admin.create_topic(master, "jobs", 4, "+message.type=PRIORITY,+reserve.time=8760")
     admin.create_group(master, "workers", attributes={"+priority.factor": "80"})
-    move.expect(f"{DRAIN} --dry-run", 0, "reserve.time has no effect")
+    move.expect(f"{DRAIN} --dry-run", 0, "reserve.time can delete messages")
     move.expect(f"{DRAIN} --yes --timeout 1m", 0, "safe to shut it")
     new = move.master(move.new)
     assert admin.query(new, GET_TOPIC, topic="jobs")["attributes"] == {"message.type": "PRIORITY"}

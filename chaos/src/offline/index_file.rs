@@ -65,9 +65,9 @@ impl<'a> Blocks<'a> {
     ) -> Option<Vec<T>> {
         let mut values = Vec::new();
         while values.len() < count as usize {
-            let mut block = self.block((count as usize - values.len()).min(BLOCK_VALUES) * len)?;
-            while !block.is_empty() {
-                values.push(value(&mut block)?);
+            let block = self.block((count as usize - values.len()).min(BLOCK_VALUES) * len)?;
+            for bytes in block.0.chunks(len) {
+                values.push(value(&mut Fields(bytes))?);
             }
         }
         Some(values)
@@ -75,9 +75,10 @@ impl<'a> Blocks<'a> {
 
     fn index(&mut self) -> Option<IndexFile> {
         let mut header = self.block(68)?;
-        let is_known = header.take(8)? == b"QLINDEX\n" && header.u32()? == 1;
+        let (magic, version) = (header.take(8)?, header.u32()?);
+        let is_known = magic == b"QLINDEX\n" && matches!(version, 1 | 2);
         let (segment, end) = (header.u64()?, header.u64()?);
-        let queues = self.table(header.u32()?, 28, |row| {
+        let queues = self.table(header.u32()?, if version == 1 { 28 } else { 36 }, |row| {
             Some((row.u64()?, row.i32()?, row.i64()?, row.u32()?, row.u32()?))
         })?;
         let items = self.table(header.u32()?, 16, |item| {

@@ -76,8 +76,8 @@ fn parse_identity(bytes: &[u8]) -> Option<Identity> {
     let mut fields = Fields(bytes);
     let magic = fields.take(8)?;
     let crc = fields.u32()?;
-    // Level 2 is the test level.
-    if magic != b"QLNODE01" || !(1..=2).contains(&fields.u32()?) {
+    // Level 3 is the test level.
+    if magic != b"QLNODE01" || !(1..=3).contains(&fields.u32()?) {
         return None;
     }
     let node = fields.u64()?;

@@ -140,7 +140,15 @@ pub enum Command {
     Undecided(i64),
     PurgeDeadLetters(String, Vec<i64>),
     Place(u64, PlacementChange),
+    Expire(Vec<TopicExpiry>),
+    Free(u64),
+    DeleteOffsets(String, String),
 }
+
+/// A topic, its incarnation, its attributes, the cause, the released groups, and the queues with
+/// their offsets, byte totals and positions.
+type TopicExpiry = (String, u64, String, u64, Vec<String>, Vec<QueueStart>);
+type QueueStart = (i64, i64, u64, u64);
 
 /// A value that fails to decode.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

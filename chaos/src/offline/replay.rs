@@ -322,6 +322,9 @@ impl Replay {
             Command::DeleteGroup(name, true) => {
                 self.delete_pop_retries(entry, |(group, _)| group == name);
             }
+            Command::DeleteOffsets(group, topic) => {
+                self.delete_pop_retries(entry, |names| names == (&group, &topic));
+            }
             Command::DeleteTopic(name) => self.delete_topic(entry, &name),
             Command::OpenSession(node, id, replaces)
                 if self.sessions.get(&node).map(|session| session.id) == replaces =>

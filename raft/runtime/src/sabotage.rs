@@ -396,6 +396,14 @@ registry! {
     PeersFiltersIgnored = "peers-filters-ignored";
     /// The leader skips messages although a working peer has not stated its filters.
     SilentPeerAgrees = "silent-peer-agrees";
+    /// An expiry takes effect although the attributes of its topic have changed since its plan.
+    OutdatedLimitApplies = "outdated-limit-applies";
+    /// An expiry passes a reader that has arrived after its plan.
+    LateReaderPassed = "late-reader-passed";
+    /// An expiry moves a reader without a record of its loss.
+    ExpiredUnreadUncounted = "expired-unread-uncounted";
+    /// A segment is freed although a queue retains a message in it.
+    NeededSegmentFreed = "needed-segment-freed";
     /// The hold of a write ends while an elected leader takes over.
     TakeoverRefuses = "takeover-refuses";
     /// Two short pauses make a replica slow.

@@ -13,20 +13,22 @@ pub struct Level(pub u16);
 impl Level {
     /// The level of the first release, and of every new group.
     pub const FIRST: Level = Level(1);
-    /// The highest released level.
-    pub const LATEST: Level = Level(1);
+    /// The level at which each topic has its own retention.
+    pub const SECOND: Level = Level(2);
+    /// The highest level that a release build reads.
+    pub const LATEST: Level = Level::SECOND;
     /// A level that exists only to test upgrades.
     #[cfg(feature = "testing")]
     pub const TEST: Level = Level::KNOWN;
     /// The highest level that this build has code for.
     pub const KNOWN: Level = Level(Level::LATEST.0 + cfg!(feature = "testing") as u16);
 
-    /// Returns the highest level that this process reads. A test build reads the test level only if
-    /// `QUORUMLOG_TEST_LEVEL` names that level.
+    /// Returns the highest level that this process reads. In a test build, `QUORUMLOG_TEST_LEVEL` can
+    /// name the test level, or the level of an earlier release.
     pub fn of_process() -> Level {
         #[cfg(feature = "testing")]
-        if std::env::var("QUORUMLOG_TEST_LEVEL") == Ok(Level::TEST.to_string()) {
-            return Level::TEST;
+        if let Ok(Ok(level)) = std::env::var("QUORUMLOG_TEST_LEVEL").map(|text| text.parse()) {
+            return Level(level).clamp(Level::FIRST, Level::TEST);
         }
         Level::LATEST
     }

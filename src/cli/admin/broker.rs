@@ -127,6 +127,12 @@ impl Broker {
         })
     }
 
+    /// Returns whether the broker group is known to have format level 1.
+    pub fn has_first_level(&self) -> bool {
+        let info = self.execute(async |node| node.runtime_info().await);
+        info.is_ok_and(|info| info.get("formatLevel").is_some_and(|level| level == "1"))
+    }
+
     /// Returns `false` if the broker group is known to have no delayed, timer or half message.
     pub fn may_have_pending(&self) -> bool {
         let info = self.execute(async |node| node.runtime_info().await);

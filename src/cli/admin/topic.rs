@@ -1,16 +1,16 @@
-//! `quorumlog topic`: lists, creates, shows, updates and deletes topics.
+//! `quorumlog topic`: lists, creates, shows, updates, purges and deletes topics.
 
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumlog_client::admin;
-use quorumlog_protocol::attributes::{Scope, has_effect};
+use quorumlog_protocol::attributes::{Scope, TopicLimits, has_effect};
 use quorumlog_protocol::body::stats::QueueEnds;
 use quorumlog_protocol::body::{MessageQueue, TopicSettings};
 use quorumlog_protocol::names;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::settings::{MessageType, UpdateArgs, permission};
 use super::broker::{Broker, lag, messages, no_such_topic};
@@ -55,6 +55,15 @@ pub(crate) enum TopicCommand {
     /// Change the number of queues, the permission or the message type of a topic
     #[command(visible_alias = "alter")]
     Update(UpdateArgs),
+    /// Delete the messages of a topic, and keep the topic and its consumer groups
+    Purge {
+        /// The topic name
+        topic: String,
+        #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Delete a topic and its messages
     Delete {
         /// The topic name
@@ -77,6 +86,11 @@ pub(crate) fn run(command: TopicCommand) -> Result<(), CliError> {
         } => common.change(|cluster| create(cluster, &topic, queues, &message_type)),
         TopicCommand::Update(args) => args.run(),
         TopicCommand::Show { topic, common } => common.run(|cluster| show(cluster, &topic)),
+        TopicCommand::Purge {
+            topic,
+            confirm,
+            common,
+        } => common.change(|cluster| purge(cluster, &topic, confirm)),
         TopicCommand::Delete {
             topic,
             confirm,
@@ -256,7 +270,11 @@ fn show(cluster: &Cluster, name: &str) -> Result<(), CliError> {
     let permission = Vec::from_iter(permissions).join(" or ");
     let attributes = BTreeMap::from_iter(settings().flat_map(|topic| &topic.attributes));
     let mut ineffective = attributes.clone();
-    ineffective.retain(|key, value| !has_effect(Scope::Topic, key, value));
+    let lacks_level = || found.iter().all(|(broker, _)| broker.has_first_level());
+    ineffective.retain(|key, value| {
+        !has_effect(Scope::Topic, key, value)
+            || (TopicLimits::is_set_by(key, value) && lacks_level())
+    });
     let listed = attributes
         .iter()
         .map(|(key, value)| match ineffective.contains_key(key) {
@@ -294,6 +312,36 @@ fn show(cluster: &Cluster, name: &str) -> Result<(), CliError> {
     cluster.print(&json, &text)
 }
 
+/// Adds the groups that are protected in a topic to the plan and the action of a confirmation.
+fn name_keepers(cluster: &Cluster, name: &str, plan: &mut Value, action: &mut String) {
+    // The user may lack the right to list the groups.
+    let mut keepers = protection::of_groups(cluster).unwrap_or_default();
+    keepers.retain(|_, protection| protection.topics().any(|topic| topic == name));
+    let keepers = Vec::from_iter(keepers.into_keys());
+    if !keepers.is_empty() {
+        *action += &format!(", although it is protected for {}", keepers.join(", "));
+        plan["protected_groups"] = keepers.into();
+    }
+}
+
+fn purge(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliError> {
+    let mut found = find(cluster, name, no_such_topic(name))?;
+    cluster.require_all()?;
+    let count = message_count(&found);
+    let mut plan = json!({"topic": name, "messages": count});
+    let mut action = format!("purge topic {name} of {}", counted(count, "message"));
+    name_keepers(cluster, name, &mut plan, &mut action);
+    if !cluster.confirm(confirm, &found, &plan, &action)? {
+        return Ok(());
+    }
+    let request = admin::purge_topic(name);
+    cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
+    let count = message_count(&found);
+    let json = json!({"topic": name, "messages": count});
+    let text = format!("purged topic {name} of {}", counted(count, "message"));
+    cluster.print_change(&found, &json, &text)
+}
+
 fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliError> {
     let absent = format!("topic {name} does not exist. See `quorumlog topic list`");
     let mut found = find(cluster, name, absent)?;
@@ -301,14 +349,7 @@ fn delete(cluster: &Cluster, name: &str, confirm: Confirm) -> Result<(), CliErro
     let count = message_count(&found);
     let mut plan = json!({"topic": name, "messages": count});
     let mut action = format!("delete topic {name} with {}", counted(count, "message"));
-    // The user may lack the right to list the groups.
-    let mut keepers = protection::of_groups(cluster).unwrap_or_default();
-    keepers.retain(|_, protection| protection.topics().any(|topic| topic == name));
-    let keepers = Vec::from_iter(keepers.into_keys());
-    if !keepers.is_empty() {
-        action += &format!(", although it is protected for {}", keepers.join(", "));
-        plan["protected_groups"] = keepers.into();
-    }
+    name_keepers(cluster, name, &mut plan, &mut action);
     let has_pending = found.iter().any(|(broker, _)| broker.may_have_pending());
     plan["may_have_pending_messages"] = has_pending.into();
     if has_pending {

@@ -14,8 +14,12 @@ pub const MESSAGE_TYPE: &str = "message.type";
 pub const QUEUE_TYPE: &str = "queue.type";
 /// The topic attribute that chooses between deletion and compaction.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
-/// The topic attribute with the retention time of RocketMQ's tiered storage, in hours.
+/// The topic attribute with the retention time in hours, or -1. RocketMQ has it for tiered storage.
 pub const RESERVE_TIME: &str = "reserve.time";
+/// The topic attribute with the size limit in bytes, or -1. RocketMQ does not have it.
+pub const RESERVE_BYTES: &str = "reserve.bytes";
+/// The topic attribute that is `false` if unread messages expire. RocketMQ does not have it.
+pub const RESERVE_UNREAD: &str = "reserve.unread";
 /// The topic attribute with the lifetime of an idle lite topic, in minutes.
 pub const LITE_EXPIRATION: &str = "lite.topic.expiration";
 /// The group attribute with the percentage of pops that follow the priorities.
@@ -46,6 +50,57 @@ const MESSAGE_TYPES: &[&str] = &[
     "MIXED",
 ];
 const NO_LITE_TOPICS: &str = "there are no lite topics";
+/// The smallest size limit of a topic.
+const RESERVE_BYTES_MIN: u64 = 1 << 20;
+
+/// The retention of one topic. It has an effect from format level 2 on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TopicLimits {
+    /// The retention time, if it replaces `fileReservedTime`.
+    pub hours: Option<u32>,
+    /// The largest total record length in one broker group.
+    pub bytes: Option<u64>,
+    /// Whether expired messages are deleted although a reader has not read them.
+    pub deletes_unread: bool,
+}
+
+impl TopicLimits {
+    /// The attributes that set the limits.
+    pub const KEYS: [&str; 3] = [RESERVE_TIME, RESERVE_BYTES, RESERVE_UNREAD];
+
+    /// Reads the stored attributes of a topic. An invalid value sets no limit.
+    pub fn of(stored: &str) -> TopicLimits {
+        stored_pairs(stored).fold(TopicLimits::default(), |limits, (key, value)| {
+            limits.with(key, value)
+        })
+    }
+
+    /// Returns whether an attribute sets a limit.
+    pub fn is_set_by(key: &str, value: &str) -> bool {
+        TopicLimits::default().with(key, value) != TopicLimits::default()
+    }
+
+    fn with(mut self, key: &str, value: &str) -> TopicLimits {
+        match key {
+            RESERVE_TIME => self.hours = value.parse().ok().filter(|hours| *hours > 0),
+            RESERVE_BYTES => {
+                self.bytes = value
+                    .parse()
+                    .ok()
+                    .filter(|bytes| *bytes >= RESERVE_BYTES_MIN);
+            }
+            RESERVE_UNREAD => self.deletes_unread = value == "false",
+            _ => {}
+        }
+        self
+    }
+}
+
+/// Iterates over the stored attributes of a topic, which are comma-separated `+key=value` pairs.
+pub fn stored_pairs(stored: &str) -> impl Iterator<Item = (&str, &str)> {
+    let parts = stored.split(',');
+    parts.filter_map(|part| part.strip_prefix('+')?.split_once('='))
+}
 
 /// The kind of object that has an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,6 +132,9 @@ pub enum AttributeError {
     /// The value is no percentage.
     #[error("is not a number from 0 to 100")]
     NoPercentage,
+    /// The value is no limit of this description.
+    #[error("is neither -1 nor {0}")]
+    NoLimit(&'static str),
     /// The value is no list of topics that a consumer group can read.
     #[error("is not a list of topics that a group can consume, separated by ';'")]
     NoTopics,
@@ -91,11 +149,12 @@ pub enum AttributeError {
 ///
 /// Fails if the key or the value is invalid, or if the value asks for a missing feature.
 pub fn check(scope: Scope, key: &str, value: &str) -> Result<(), AttributeError> {
-    use AttributeError::{NoPercentage, NoTopics, NotListed, UnknownKey, Unsupported};
+    use AttributeError::{NoLimit, NoPercentage, NoTopics, NotListed, UnknownKey, Unsupported};
     let one_of = |values: &'static [&'static str]| match values.contains(&value) {
         true => Ok(()),
         false => Err(NotListed(values)),
     };
+    let limit = |what| TopicLimits::is_set_by(key, value).ok_or(NoLimit(what));
     match (scope, key, value) {
         (Scope::Topic, MESSAGE_TYPE, "LITE") => Err(Unsupported(NO_LITE_TOPICS)),
         (Scope::Topic, MESSAGE_TYPE, _) => one_of(MESSAGE_TYPES),
@@ -103,10 +162,11 @@ pub fn check(scope: Scope, key: &str, value: &str) -> Result<(), AttributeError>
         (Scope::Topic, CLEANUP_POLICY, "COMPACTION") => Err(Unsupported("there is no compaction")),
         (Scope::Topic, CLEANUP_POLICY, _) => one_of(&["DELETE"]),
         // These values turn the features off.
-        (Scope::Topic, RESERVE_TIME, "-1") | (Scope::Topic, LITE_EXPIRATION, "-1" | "0") => Ok(()),
-        (Scope::Topic, RESERVE_TIME, _) => Err(Unsupported(
-            "fileReservedTime sets the retention of all topics",
-        )),
+        (Scope::Topic, RESERVE_TIME | RESERVE_BYTES, "-1")
+        | (Scope::Topic, LITE_EXPIRATION, "-1" | "0") => Ok(()),
+        (Scope::Topic, RESERVE_TIME, _) => limit("a number of hours from 1 on"),
+        (Scope::Topic, RESERVE_BYTES, _) => limit("a number of bytes from 1048576 on"),
+        (Scope::Topic, RESERVE_UNREAD, _) => one_of(&["true", "false"]),
         (Scope::Group, PRIORITY_FACTOR, _) => percentage(value).map(drop).ok_or(NoPercentage),
         (Scope::Group, FILTER_CONFLICT, _) => one_of(&["wait", SKIP]),
         (Scope::Group, RELEASE_UNREAD, ALL_TOPICS) => Ok(()),
@@ -138,7 +198,8 @@ fn is_topic_list(value: &str) -> bool {
 }
 
 /// Returns whether a stored attribute has its documented effect. `BatchCQ` is accepted without an
-/// effect, because clients that set it only expect faster batches.
+/// effect, because clients that set it only expect faster batches. The [`TopicLimits`] also need
+/// their format level.
 pub fn has_effect(scope: Scope, key: &str, value: &str) -> bool {
     check(scope, key, value).is_ok() && (key, value) != (QUEUE_TYPE, "BatchCQ")
 }
@@ -160,7 +221,11 @@ mod tests {
             (Topic, "cleanup.policy=DELETE", Ok(true)),
             (Topic, "cleanup.policy=COMPACTION", Err("compaction")),
             (Topic, "reserve.time=-1", Ok(true)),
-            (Topic, "reserve.time=8760", Err("fileReservedTime")),
+            (Topic, "reserve.time=8760", Ok(true)),
+            (Topic, "reserve.time=0", Err("hours")),
+            (Topic, "reserve.bytes=1048576", Ok(true)),
+            (Topic, "reserve.bytes=50", Err("bytes")),
+            (Topic, "reserve.unread=no", Err("true, false")),
             (Topic, "lite.topic.expiration=0", Ok(true)),
             (Topic, "lite.topic.expiration=10", Err("lite topics")),
             (Group, "priority.factor=0", Ok(true)),

@@ -133,6 +133,8 @@ pub mod request {
         PURGE_DEAD_LETTERS = 30012,
         SET_MAINTENANCE = 30020,
         FINALIZE_UPGRADE = 30030,
+        PURGE_TOPIC = 30040,
+        DELETE_OFFSETS = 30041,
     }
 }
 

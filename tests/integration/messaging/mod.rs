@@ -20,6 +20,7 @@ mod retry;
 mod routes;
 pub mod semantics;
 mod subscriptions;
+mod topic_retention;
 pub mod unread;
 
 use std::ops::RangeInclusive;

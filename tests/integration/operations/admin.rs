@@ -34,6 +34,43 @@ fn each(cluster: &Cluster, words: &str, pointer: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes seconds"]
+async fn the_cli_purges_a_topic_and_unsubscribes_a_group_after_the_finalization() {
+    let cluster = Cluster::start_with(Setup::single()).await;
+    for words in [
+        "topic create orders --queues 2",
+        "send orders a b c -q 0",
+        "read orders -g billing --count 1",
+    ] {
+        run(&cluster, words).unwrap();
+    }
+    for (words, advice) in [
+        ("topic purge orders", "of 3 messages. Add --yes"),
+        ("topic purge orders -y", "upgrade finalize"),
+        ("group unsubscribe billing -t orders", "2 unread messages"),
+        ("group unsubscribe billing -t order -y", "no offsets in"),
+    ] {
+        let error = run(&cluster, words).unwrap_err();
+        assert!(error.contains(advice), "{words}: {error}");
+    }
+    run(&cluster, "upgrade finalize --yes").unwrap();
+    for (words, pointer, wanted) in [
+        ("topic purge orders -y", "/messages", json!([3])),
+        ("send orders d -q 0", "/offset", json!([3])),
+        ("read orders", "/body", json!(["d"])),
+        ("group lag billing", "/lag", json!([1])),
+        (
+            "group unsubscribe billing -t orders -y",
+            "/unread",
+            json!([1]),
+        ),
+        ("topic show orders", "/groups", json!([[]])),
+    ] {
+        assert_eq!(each(&cluster, words, pointer), wanted, "{words}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_cli_creates_a_topic_sends_reads_and_resets_a_group() {
     let mut cluster = Cluster::start_with(Setup::default().with_slow_elections()).await;
     for (words, pointer, wanted) in [

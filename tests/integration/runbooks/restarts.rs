@@ -54,7 +54,6 @@ async fn upgrade_a_group_in_controller_mode() {
     let runbook = Runbook::of("Upgrade a group");
     let mut site = Site::start(Mode::Controller).await;
     for at in 0..site.len() {
-        site[at].launch.environment = vec![("QUORUMLOG_TEST_LEVEL".into(), "2".into())];
         site.restart(at, "").await;
         site.connect(at).await;
         site.healthy().await;

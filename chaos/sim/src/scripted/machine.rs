@@ -132,16 +132,16 @@ impl Simulator for Machine {
     fn spawn(&self, command: &Command, log: File) -> Box<dyn SimulatedProcess> {
         let mut variables = command.get_envs();
         let clock_file = variables.find(|(name, _)| *name == "FAKETIME_TIMESTAMP_FILE");
-        let is_newer = command.get_envs().any(|(name, value)| {
-            name == "QUORUMLOG_TEST_LEVEL" && value.is_some_and(|level| level == "2")
-        });
+        let mut variables = command.get_envs();
+        let level = variables.find(|(name, _)| *name == "QUORUMLOG_TEST_LEVEL");
+        let level = level.and_then(|(_, value)| value?.to_str()?.parse().ok());
         let arguments = command.get_args().map(|word| word.display().to_string());
         let mut processes = lock(&self.processes);
         let process = Arc::new(Process {
             number: TEST + 1 + processes.len(),
             machine: self.clone(),
             arguments: arguments.collect(),
-            level_max: if is_newer { Level::TEST } else { Level::LATEST },
+            level_max: level.map_or(Level::LATEST, Level),
             log,
             clock_file: clock_file.and_then(|(_, path)| path).map(PathBuf::from),
             clock_offset: Arc::default(),

@@ -29,7 +29,7 @@ const IS_CHILD: &str = "TEST_IS_SIMULATED";
 /// The start of the line with which that process reports a pass.
 const PASSED: &str = "simulation passed: ";
 /// Limit of simulated time, for a test that waits forever.
-const DURATION_MAX: Duration = Duration::from_secs(3600);
+const DURATION_MAX: Duration = Duration::from_hours(2);
 /// Limit of CPU time in seconds, for a test that never lets time advance.
 const CPU_SECONDS_MAX: u64 = 300;
 

@@ -1,4 +1,4 @@
-//! A rolling upgrade from a release build to a test build that reads format level 2 (O8).
+//! A rolling upgrade from format level 1 of the previous release to level 2 (O8).
 
 use std::collections::BTreeSet;
 
@@ -16,15 +16,11 @@ pub async fn rolling_upgrade(run: &mut Run) -> Result {
     let (older, newer) = (older_program()?, run.server.clone());
     let mut setup = run.setup().with("mappedFileSizeCommitLog", "1048576");
     setup.server = older.clone();
-    // Both binaries get the variable, because a release build must ignore it.
-    let launch = Launch {
-        environment: vec![("QUORUMLOG_TEST_LEVEL".into(), "2".into())],
-        ..Launch::default()
-    };
-    setup.launch = vec![launch; 3];
     run.start(setup).await?;
     if value(run, 0, "formatLevelMax").await? != "1" {
-        return Err(invalid("QUORUMLOG_OLDER is not a release build"));
+        return Err(invalid(
+            "QUORUMLOG_OLDER is not a release with format level 1",
+        ));
     }
     run.begin_load_of(|load| (load.attempts, load.pace) = (ATTEMPTS, ms(2)));
     run.wait_acknowledged(200).await?;
@@ -36,9 +32,7 @@ pub async fn rolling_upgrade(run: &mut Run) -> Result {
     }
     finalize(run).await?;
     until_all_report(run, "formatLevel", "2").await?;
-    run.cluster.create_topic("labeled", 1).await?;
     older_binary_exits(run, older).await?;
-    until_all_report(run, "testLabels", "labeled").await?;
 
     run.stop_load().await;
     let failed = failed_sends(&run.events()?);
@@ -74,8 +68,6 @@ async fn roll(run: &mut Run) -> Result {
         for to in [at, (at + 1) % 3] {
             let leads = hand_over(run, to).await?;
             run.require_in_time(leads, || format!("n{to} did not take over"));
-            // At level 2, this request would become a command that the older binary lacks.
-            run.cluster.create_topic("plain", 1).await?;
         }
         if at < 2 {
             let outcome = format!("{:?}", finalize(run).await);

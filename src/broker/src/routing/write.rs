@@ -118,6 +118,9 @@ pub(crate) fn kind_of(command: &Command) -> WriteKind {
     match command {
         // A request that frees space needs the session of its node.
         Command::Trim { .. } | Command::OpenSession { .. } => WriteKind::Reclaim,
+        Command::Expire(_) | Command::Free { .. } | Command::DeleteOffsets { .. } => {
+            WriteKind::Reclaim
+        }
         // Kept dead letters can hold the log, and so can the retry topic of a group.
         Command::PurgeDeadLetters { .. } | Command::DeleteTopic { .. } => WriteKind::Reclaim,
         // After a restart, retention waits until the clock has resumed.

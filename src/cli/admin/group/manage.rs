@@ -83,6 +83,16 @@ pub(crate) enum ManageCommand {
         #[command(flatten)]
         confirm: Confirm,
     },
+    /// Delete the offsets of a group in a topic that it no longer consumes
+    Unsubscribe {
+        #[command(flatten)]
+        named: Named,
+        /// The topic
+        #[arg(short, long)]
+        topic: String,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
     /// Choose pull or POP for the consumers that let the broker assign their queues
     SetMode {
         #[command(flatten)]
@@ -138,6 +148,11 @@ impl ManageCommand {
                 topics,
                 confirm,
             } => named.change(|cluster, group| release(cluster, group, &topics, confirm)),
+            Self::Unsubscribe {
+                named,
+                topic,
+                confirm,
+            } => named.change(|cluster, group| unsubscribe(cluster, group, &topic, confirm)),
             Self::SetMode { named, mode, topic } => {
                 named.change(|cluster, group| set_mode(cluster, group, &topic, &mode))
             }
@@ -523,6 +538,46 @@ fn holdings(broker: &Broker, group: &str) -> Result<Option<Holdings>, CliError> 
 }
 
 /// Fails unless all broker groups report that the group has no consumers.
+fn unsubscribe(
+    cluster: &Cluster,
+    group: &str,
+    topic: &str,
+    confirm: Confirm,
+) -> Result<(), CliError> {
+    let unread = |broker: &Broker| {
+        let mut queues = broker.progress(group, None)?;
+        let retries = names::pop_retry_topic(group, topic);
+        queues.retain(|(queue, _)| queue.topic == topic || queue.topic == retries);
+        Ok((!queues.is_empty()).then(|| lag(&queues)))
+    };
+    let absent =
+        format!("group {group} has no offsets in {topic}. See `quorumlog group lag {group}`");
+    let mut found = cluster.find(unread, absent)?;
+    let members = cluster.ask(|broker| broker.consumer_connections(group))?;
+    if members
+        .iter()
+        .any(|(_, table)| table["subscriptionTable"].get(topic).is_some())
+    {
+        return Err(CliError::new(format!(
+            "running consumers of {group} subscribe to {topic}, and would store their offsets again. \
+             Remove that subscription first. See `quorumlog clients --group {group}`"
+        )));
+    }
+    cluster.require_all()?;
+    let unread: i64 = found.iter().map(|(_, unread)| unread).sum();
+    let json = json!({"group": group, "topic": topic, "unread": unread});
+    let what = format!(
+        "group {group} from {topic}, with {}",
+        counted(unread, "unread message")
+    );
+    if !cluster.confirm(confirm, &found, &json, &format!("unsubscribe {what}"))? {
+        return Ok(());
+    }
+    let request = admin::delete_offsets(group, topic);
+    cluster.apply_to(&mut found, |broker, _| broker.submit(&request))?;
+    cluster.print_change(&found, &json, &format!("unsubscribed {what}"))
+}
+
 fn require_idle(cluster: &Cluster, group: &str) -> Result<(), CliError> {
     let connected = cluster.ask(|broker| broker.consumers(group))?;
     if connected.iter().any(|(_, (count, _))| *count > 0) {

@@ -32,6 +32,12 @@ pub fn put_group(settings: &Value) -> Call<()> {
     Call::plain(request.with_body(settings.to_string()))
 }
 
+/// Deletes the offsets of a group in one topic.
+pub fn delete_offsets(group: &str, topic: &str) -> Call<()> {
+    let request = RawRequest::new(code::DELETE_OFFSETS).with("group", group);
+    Call::plain(request.with("topic", topic))
+}
+
 /// Deletes a group with its offsets.
 pub fn delete_group(name: &str) -> Call<()> {
     let request = RawRequest::new(code::DELETE_SUBSCRIPTIONGROUP).with("groupName", name);

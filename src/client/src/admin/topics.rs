@@ -51,6 +51,11 @@ pub fn delete_topic(name: &str) -> Call<()> {
     Call::plain(RawRequest::new(code::DELETE_TOPIC_IN_BROKER).with("topic", name))
 }
 
+/// Deletes the messages of a topic, and keeps the topic.
+pub fn purge_topic(name: &str) -> Call<()> {
+    Call::plain(RawRequest::new(code::PURGE_TOPIC).with("topic", name))
+}
+
 /// Requests the consumer groups that have an offset in a topic, or a connected subscriber.
 pub fn readers(topic: &str) -> Call<Vec<String>> {
     let request = RawRequest::new(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", topic);

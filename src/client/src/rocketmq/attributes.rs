@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_protocol::attributes::{self, Scope};
+use quorumlog_protocol::attributes::{self, Scope, TopicLimits};
 use quorumlog_protocol::body::TopicSettings;
 use serde_json::Value;
 
@@ -31,7 +31,9 @@ impl DroppedAttributes {
     }
 
     fn keeps(&mut self, scope: Scope, name: &str, key: &str, value: &str) -> bool {
-        let is_accepted = attributes::check(scope, key, value).is_ok();
+        // RocketMQ's `reserve.time` deletes nothing without tiered storage, but here it would.
+        let is_accepted =
+            attributes::check(scope, key, value).is_ok() && !TopicLimits::is_set_by(key, value);
         if !is_accepted {
             let owners = self.0.entry((scope, key.to_string())).or_default();
             owners.insert(name.to_string());
@@ -47,9 +49,12 @@ impl DroppedAttributes {
                 0 => String::new(),
                 count => format!(" and {count} more"),
             };
+            let reason = match TopicLimits::KEYS.contains(&&**key) {
+                true => "can delete messages",
+                false => "has no effect in quorumlog",
+            };
             format!(
-                "the {scope} attribute {key} has no effect in quorumlog, and is not copied for \
-                 {}{others}",
+                "the {scope} attribute {key} {reason}, and is not copied for {}{others}",
                 named.join(", ")
             )
         })

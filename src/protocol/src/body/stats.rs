@@ -83,6 +83,8 @@ pub struct DeletedUnread {
     pub is_incomplete: bool,
     /// Time since the latest deletion in milliseconds, if the node knows it.
     pub age_ms: Option<i64>,
+    /// The setting or the command that has caused the latest deletion, if the state records it.
+    pub cause: Option<String>,
 }
 
 impl DeletedUnread {

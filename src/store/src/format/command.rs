@@ -6,6 +6,7 @@ use quorumlog_protocol::access::Change;
 use quorumlog_raft::Level;
 use serde::{Deserialize, Serialize};
 
+use super::expiry::TopicExpiry;
 use super::pop::{Pop, PopSelection, Receipt};
 use super::rejection::Rejection;
 use super::write_id::ForwardedId;
@@ -440,6 +441,20 @@ pub enum Command {
     },
     /// Changes the state of leader placement for the node with this id.
     Place(u64, PlacementChange),
+    /// Deletes the oldest messages of some queues. Each part has no effect if its plan is outdated.
+    Expire(Vec<TopicExpiry>),
+    /// Deletes the log before a position, unless a queue may retain a message there.
+    Free {
+        /// The log position of the end of the last segment to delete.
+        position: u64,
+    },
+    /// Removes a group's offsets, locks, messages in flight and POP retries in one topic.
+    DeleteOffsets {
+        /// Consumer group.
+        group: String,
+        /// Topic name.
+        topic: String,
+    },
     /// Like [`Command::PutTopic`], and also sets the topic's label. Only the test level has labels.
     #[cfg(feature = "testing")]
     PutLabeledTopic(TopicConfig, String),
@@ -486,6 +501,9 @@ quorumlog_tagged::tagged!(Command {
     37 => Undecided(id),
     38 => PurgeDeadLetters { group, offsets },
     39 => Place(node, change),
+    40 => Expire(topics),
+    41 => Free { position },
+    42 => DeleteOffsets { group, topic },
     #[cfg(feature = "testing")]
     200 => PutLabeledTopic(config, label),
 });
@@ -493,11 +511,14 @@ quorumlog_tagged::tagged!(Command {
 impl Command {
     /// Returns the format level that introduces the command.
     pub fn level(&self) -> Level {
-        #[cfg(feature = "testing")]
-        if matches!(self, Command::PutLabeledTopic(..)) {
-            return Level::TEST;
+        match self {
+            #[cfg(feature = "testing")]
+            Command::PutLabeledTopic(..) => Level::TEST,
+            Command::Expire(_) | Command::Free { .. } | Command::DeleteOffsets { .. } => {
+                Level::SECOND
+            }
+            _ => Level::FIRST,
         }
-        Level::FIRST
     }
 }
 

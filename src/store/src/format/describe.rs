@@ -86,6 +86,12 @@ pub fn command_text(command: &Command) -> String {
         Command::Trim { position, mins } => {
             format!("trim before position {position}, {} queues", mins.len())
         }
+        Command::Expire(topics) => {
+            let queues: usize = topics.iter().map(|topic| topic.queues.len()).sum();
+            format!("expire messages of {queues} queues")
+        }
+        Command::Free { position } => format!("free the log before position {position}"),
+        Command::DeleteOffsets { group, topic } => format!("delete offsets of {group} in {topic}"),
         Command::ResumeClock { wall_offset_ms } => {
             format!("resume log time, wall time offset {wall_offset_ms} ms")
         }

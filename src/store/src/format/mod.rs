@@ -5,6 +5,7 @@ pub mod codec;
 pub mod command;
 pub mod describe;
 pub mod entry;
+pub mod expiry;
 pub(super) mod pending;
 pub mod pop;
 pub mod rejection;

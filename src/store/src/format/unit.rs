@@ -17,8 +17,9 @@ use super::pending::PendingMessage;
 use super::pop::Requeue;
 use super::write_id::{Deadline, Numbered, WriteId};
 
-/// The tag of [`Command::Trim`], which follows the version byte of an encoded command.
-const TRIM_TAG: u8 = 22;
+/// The tags of [`Command::Trim`] and [`Command::Free`]. A tag follows the version byte of an encoded
+/// command.
+const TRIM_TAGS: [u8; 2] = [22, 41];
 /// The bits of an operation's kind that are flags.
 const FLAGS: u8 = NUMBERED | ORDERED | WITH_COMMANDS;
 
@@ -269,8 +270,10 @@ impl<'a> Cursor<'a> {
             kind, mut inner, ..
         } = self.head()?;
         if kind & !FLAGS == KIND_COMMAND
-            && inner.bytes.get(inner.at + 1) == Some(&TRIM_TAG)
-            && let Command::Trim { position, .. } = inner.value(inner.rest())?
+            && let Some(tag) = inner.bytes.get(inner.at + 1)
+            && TRIM_TAGS.contains(tag)
+            && let Command::Trim { position, .. } | Command::Free { position } =
+                inner.value(inner.rest())?
         {
             return Ok(position);
         }

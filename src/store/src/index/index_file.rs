@@ -21,7 +21,8 @@ use super::queue_item::{IndexEntry, IndexRange, QueueKey, TimerItem};
 
 pub(crate) const SUFFIX: &str = ".index";
 const MAGIC: [u8; 8] = *b"QLINDEX\n";
-const VERSION: u32 = 1;
+/// The versions at format levels 1 and 2. The later version adds the byte totals of the queues.
+const VERSIONS: [u32; 2] = [1, 2];
 const HEADER_BYTES: usize = 72;
 pub(super) const CRC_BYTES: usize = 4;
 /// Number of values per block of an index file.
@@ -31,11 +32,22 @@ pub(super) const BLOCK: usize = 256;
 pub(crate) struct SealedContent {
     /// Log time in ms at the segment's last entry. Retention measures age from it.
     pub sealed_ms: i64,
-    /// For each queue: its key, its next offset at the start of the segment, and its entries.
-    pub queues: Vec<(QueueKey, i64, Vec<IndexEntry>)>,
+    /// Whether the segment belongs to format level 2 or later.
+    pub has_totals: bool,
+    pub queues: Vec<SealedQueue>,
     pub keys: Vec<Arc<Vec<KeyItem>>>,
     /// Pending timers, sorted by due time.
     pub timers: Vec<TimerItem>,
+}
+
+/// The part of one queue that is in a newly sealed segment.
+pub(crate) struct SealedQueue {
+    pub key: QueueKey,
+    /// The queue's next offset at the start of the segment.
+    pub first: i64,
+    /// The queue's byte total at the end of the segment.
+    pub end_bytes: u64,
+    pub items: Vec<IndexEntry>,
 }
 
 /// The offset range of one queue in a segment.
@@ -47,6 +59,8 @@ pub(crate) struct Row {
     count: u32,
     /// Index of the queue's first entry in the entry table, which holds the entries of all queues.
     place: u32,
+    /// The queue's byte total at the end of the segment. It is 0 in version 1.
+    pub bytes: u64,
 }
 
 impl Row {
@@ -63,8 +77,11 @@ pub(super) trait Value: Copy {
     fn get(from: &[u8]) -> Self;
 }
 
+/// The lengths of a row in versions 1 and 2.
+const ROW_BYTES: [usize; 2] = [28, 36];
+
 impl Value for Row {
-    const BYTES: usize = 28;
+    const BYTES: usize = ROW_BYTES[1];
 
     fn put(&self, to: &mut Vec<u8>) {
         to.put_u64_le(self.queue.0);
@@ -72,6 +89,7 @@ impl Value for Row {
         to.put_i64_le(self.first);
         to.put_u32_le(self.count);
         to.put_u32_le(self.place);
+        to.put_u64_le(self.bytes);
     }
 
     fn get(mut from: &[u8]) -> Row {
@@ -80,6 +98,7 @@ impl Value for Row {
             first: from.get_i64_le(),
             count: from.get_u32_le(),
             place: from.get_u32_le(),
+            bytes: from.try_get_u64_le().unwrap_or(0),
         }
     }
 }
@@ -135,6 +154,8 @@ impl Value for TimerItem {
 pub(super) struct Table<T> {
     offset: usize,
     count: usize,
+    /// The length of each value. An earlier version can lack the last fields of `T`.
+    width: usize,
     of: PhantomData<T>,
 }
 
@@ -143,6 +164,7 @@ impl<T: Value> Table<T> {
         Table {
             offset,
             count,
+            width: T::BYTES,
             of: PhantomData,
         }
     }
@@ -152,7 +174,7 @@ impl<T: Value> Table<T> {
     }
 
     pub(super) fn end(self) -> usize {
-        self.offset + self.count * T::BYTES + self.blocks() * CRC_BYTES
+        self.offset + self.count * self.width + self.blocks() * CRC_BYTES
     }
 }
 
@@ -164,6 +186,7 @@ pub(crate) fn path(dir: &Path, segment: Position) -> PathBuf {
 pub(crate) fn encode(segment: Position, end: Position, content: SealedContent) -> Bytes {
     let SealedContent {
         sealed_ms,
+        has_totals,
         mut queues,
         keys: chunks,
         timers,
@@ -173,14 +196,15 @@ pub(crate) fn encode(segment: Position, end: Position, content: SealedContent) -
         .into_iter()
         .for_each(|chunk| keys.extend_from_slice(&chunk));
     keys.sort_unstable_by_key(|key| (key.hash, key.position_in(segment)));
-    queues.sort_unstable_by_key(|(queue, ..)| *queue);
-    let items = queues.iter().map(|(.., items)| items.len()).sum();
+    queues.sort_unstable_by_key(|queue| queue.key);
+    let items = queues.iter().map(|queue| queue.items.len()).sum();
     let counts = [queues.len(), items, keys.len(), timers.len()];
     let mut bytes = Vec::with_capacity(
-        2 * HEADER_BYTES + 12 * queues.len() + 17 * counts.iter().sum::<usize>(),
+        2 * HEADER_BYTES + 20 * queues.len() + 17 * counts.iter().sum::<usize>(),
     );
     bytes.put_slice(&MAGIC);
-    bytes.put_u32_le(VERSION);
+    let version = usize::from(has_totals);
+    bytes.put_u32_le(VERSIONS[version]);
     bytes.put_u64_le(segment);
     bytes.put_u64_le(end);
     for count in counts {
@@ -193,31 +217,34 @@ pub(crate) fn encode(segment: Position, end: Position, content: SealedContent) -
     bytes.put_u32_le(stored_s.clone().min().unwrap_or(u32::MAX));
     bytes.put_u32_le(stored_s.max().unwrap_or(0));
     bytes.put_u32_le(crc32c(&bytes));
-    let rows = queues.iter().scan(0, |next, &(queue, first, ref items)| {
-        let (count, place) = (items.len() as u32, *next);
+    let rows = queues.iter().scan(0, |next, queue| {
+        let (count, place) = (queue.items.len() as u32, *next);
         *next += count;
         Some(Row {
-            queue,
-            first,
+            queue: queue.key,
+            first: queue.first,
             count,
             place,
+            bytes: queue.end_bytes,
         })
     });
-    put_table(&mut bytes, rows);
-    put_table(&mut bytes, queues.into_iter().flat_map(|(.., items)| items));
-    put_table(&mut bytes, keys.into_iter());
-    put_table(&mut bytes, timers.into_iter());
+    put_table(&mut bytes, rows, ROW_BYTES[version]);
+    let items = queues.into_iter().flat_map(|queue| queue.items);
+    put_table(&mut bytes, items, IndexEntry::BYTES);
+    put_table(&mut bytes, keys.into_iter(), KeyItem::BYTES);
+    put_table(&mut bytes, timers.into_iter(), TimerItem::BYTES);
     bytes.into()
 }
 
-fn put_table(bytes: &mut Vec<u8>, values: impl Iterator<Item = impl Value>) {
+/// Appends the first `width` bytes of each value.
+fn put_table<T: Value>(bytes: &mut Vec<u8>, values: impl Iterator<Item = T>, width: usize) {
     let mut values = values.peekable();
     while values.peek().is_some() {
         let start = bytes.len();
-        values
-            .by_ref()
-            .take(BLOCK)
-            .for_each(|value| value.put(bytes));
+        for value in values.by_ref().take(BLOCK) {
+            value.put(bytes);
+            bytes.truncate(bytes.len() - (T::BYTES - width));
+        }
         bytes.put_u32_le(block_crc(start, &bytes[start..]));
     }
 }
@@ -251,7 +278,7 @@ impl Source {
         table: Table<T>,
         blocks: Range<usize>,
     ) -> io::Result<Vec<T>> {
-        let stride = BLOCK * T::BYTES + CRC_BYTES;
+        let stride = BLOCK * table.width + CRC_BYTES;
         let start = table.offset + blocks.start * stride;
         let end = table.end().min(table.offset + blocks.end * stride);
         let mut values = Vec::new();
@@ -259,7 +286,7 @@ impl Source {
             let bytes = self.unverified(start, end - start)?;
             for (number, block) in bytes.chunks(stride).enumerate() {
                 let block = verify(start + number * stride, block)?;
-                values.extend(block.chunks(T::BYTES).map(T::get));
+                values.extend(block.chunks(table.width).map(T::get));
             }
         }
         Ok(values)
@@ -304,13 +331,18 @@ pub(crate) struct IndexFile {
 impl IndexFile {
     pub(crate) fn open(source: Source, segment: Position, end: Position) -> io::Result<IndexFile> {
         let mut header = source.read(0, HEADER_BYTES - CRC_BYTES)?;
-        if header.split_to(MAGIC.len()) != MAGIC[..] || header.get_u32_le() != VERSION {
+        let (magic, number) = (header.split_to(MAGIC.len()), header.get_u32_le());
+        let version = VERSIONS.iter().position(|known| *known == number);
+        let Some(version) = version.filter(|_| magic == MAGIC[..]) else {
             return Err(damaged("the index file has an unsupported format"));
-        }
+        };
         if (header.get_u64_le(), header.get_u64_le()) != (segment, end) {
             return Err(damaged("the index file belongs to another segment"));
         }
-        let rows = Table::<Row>::new(HEADER_BYTES, header.get_u32_le() as usize);
+        let rows = Table::<Row> {
+            width: ROW_BYTES[version],
+            ..Table::new(HEADER_BYTES, header.get_u32_le() as usize)
+        };
         let items = Table::<IndexEntry>::new(rows.end(), header.get_u32_le() as usize);
         let keys = Table::<KeyItem>::new(items.end(), header.get_u32_le() as usize);
         let timers = Table::new(keys.end(), header.get_u32_le() as usize);
@@ -331,8 +363,8 @@ impl IndexFile {
         match table.count.saturating_sub(block * BLOCK).min(BLOCK) {
             0 => Ok(Bytes::new()),
             count => self.source.read(
-                table.offset + block * (BLOCK * T::BYTES + CRC_BYTES),
-                count * T::BYTES,
+                table.offset + block * (BLOCK * table.width + CRC_BYTES),
+                count * table.width,
             ),
         }
     }
@@ -340,7 +372,7 @@ impl IndexFile {
     /// Reads one block. A block beyond the end of the table is empty.
     fn block<T: Value>(&self, table: Table<T>, block: usize) -> io::Result<Vec<T>> {
         let bytes = self.block_bytes(table, block)?;
-        Ok(bytes.chunks(T::BYTES).map(T::get).collect())
+        Ok(bytes.chunks(table.width).map(T::get).collect())
     }
 
     /// Returns the last block whose first value satisfies `before`.
@@ -352,7 +384,7 @@ impl IndexFile {
     ) -> io::Result<Option<usize>> {
         let begins_before = |block| {
             self.block_bytes(table, block)
-                .map(|bytes| before(T::get(&bytes)))
+                .map(|bytes| before(T::get(&bytes[..table.width])))
         };
         Ok(partition_point(table.blocks(), guess, begins_before)?.checked_sub(1))
     }
@@ -381,9 +413,11 @@ impl IndexFile {
     pub(crate) fn row(&self, queue: QueueKey, block: &mut usize) -> io::Result<Option<Row>> {
         let find = |block| -> io::Result<_> {
             let rows = self.block_bytes(self.rows, block)?;
-            let (rows, _) = rows.as_chunks::<{ Row::BYTES }>();
-            let found = rows.binary_search_by_key(&queue, |row| Row::get(row).queue);
-            Ok(found.ok().map(|at| Row::get(&rows[at])))
+            let (count, width) = (rows.len() / self.rows.width, self.rows.width);
+            let row = |at: usize| Row::get(&rows[at * width..][..width]);
+            let at = partition_point(count, count / 2, |at| io::Result::Ok(row(at).queue < queue))?;
+            let found = (at < count).then(|| row(at));
+            Ok(found.filter(|row| row.queue == queue))
         };
         if let Some(row) = find(*block)? {
             return Ok(Some(row));

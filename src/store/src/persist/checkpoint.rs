@@ -10,7 +10,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::RangeBounds;
+use std::ops::{Range, RangeBounds};
 use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, Bytes};
@@ -56,13 +56,19 @@ pub(crate) fn retain(
 }
 
 fn put_tables(bytes: &mut Vec<u8>, state: &State) {
-    let topics = state.topics.sorted().into_iter().map(|topic| TopicRow {
+    let sorted = state.topics.sorted();
+    let topics = sorted.iter().map(|topic| TopicRow {
         config: Cow::Borrowed(&topic.config),
         incarnation: topic.incarnation,
         queues: Cow::Borrowed(&topic.queues),
     });
     sections::put(bytes, sections::TOPICS, &topics.collect::<Vec<_>>());
     sections::put_metadata(bytes, &state.metadata, state.level);
+    if state.level >= Level::SECOND {
+        let queues = sorted.iter().flat_map(|topic| topic.queues.values());
+        let totals: Vec<_> = queues.map(|queue| &queue.bytes).collect();
+        sections::put(bytes, sections::QUEUE_BYTES, &totals);
+    }
 }
 
 /// Returns the CRC32C of the metadata and the queues. It omits the large deduplication window, in
@@ -147,7 +153,14 @@ pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
     let mut parts = split(&checkpoint.bytes)?;
     parts.take::<Option<AppliedMark>>(sections::MARK)?;
     let bounds: WindowBounds = parts.take(sections::WINDOW)?;
-    let rows: Vec<TopicRow<'_>> = parts.take(sections::TOPICS)?;
+    let mut rows: Vec<TopicRow<'_>> = parts.take(sections::TOPICS)?;
+    let totals: Vec<Range<u64>> = parts.take_since(sections::QUEUE_BYTES, Level::SECOND)?;
+    let queues = rows
+        .iter_mut()
+        .flat_map(|row| row.queues.to_mut().values_mut());
+    for (queue, bytes) in queues.zip(totals) {
+        queue.bytes = bytes;
+    }
     let mut state = State {
         metadata: sections::take_metadata(&mut parts)?,
         level: parts.level,

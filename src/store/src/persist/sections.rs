@@ -28,9 +28,11 @@ use crate::state::popped::groups::PopGroups;
 use crate::state::popped::requeued::Requeued;
 use crate::state::popped::table::PopTable;
 use crate::state::queue::dead_letters::DeadLetters;
+use crate::state::queue::losses::RecordedLosses;
 use crate::state::sessions::Sessions;
 use crate::state::sessions::replacements::Replacements;
 use crate::state::settings::Settings;
+use crate::state::timeline::Timeline;
 use crate::state::{Lock, Metadata, TopicTombstone};
 
 /// The tag that follows the last section. It has no length and no content.
@@ -38,6 +40,8 @@ pub(super) const END: u16 = 0;
 pub(super) const MARK: u16 = 1;
 pub(super) const WINDOW: u16 = 2;
 pub(super) const TOPICS: u16 = 3;
+/// The byte totals of the queues, in the order of [`TOPICS`]. Level 2 introduces the section.
+pub(super) const QUEUE_BYTES: u16 = 33;
 
 /// Defines the encoding of [`Metadata`]. A row has the tag, the level that introduces the section,
 /// the field and the stored type. A field without a row does not compile.
@@ -87,6 +91,8 @@ sections! {
     28, FIRST => first_offset: i64,
     29, FIRST => tombstones: VecDeque<TopicTombstone>,
     30, FIRST => dead_letters: DeadLetters,
+    31, SECOND => timeline: Timeline,
+    32, SECOND => losses: RecordedLosses,
     #[cfg(feature = "testing")]
     200, TEST => labels: BTreeMap<String, String>,
     #[cfg(feature = "testing")]
@@ -143,7 +149,7 @@ impl<'a> Sections<'a> {
         codec::decode(bytes).map_err(|error| damaged(format!("section {tag}: {error}")))
     }
 
-    fn take_since<T: DeserializeOwned + Default>(
+    pub(super) fn take_since<T: DeserializeOwned + Default>(
         &mut self,
         tag: u16,
         since: Level,

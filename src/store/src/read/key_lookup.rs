@@ -305,7 +305,7 @@ impl KeySearch {
             return Ok(false);
         }
         if let Some(position) = pass.candidates.pop_last() {
-            if let Some(message) = self.examine(store, position)? {
+            if let Some(message) = self.examine(store, pass, position)? {
                 self.accept(store, pass, message);
             }
         } else if let Some(segment) = pass.selected.pop() {
@@ -357,7 +357,12 @@ impl KeySearch {
     }
 
     /// Returns the filled-in record of a candidate if it matches, and if its topic still exists.
-    fn examine(&self, store: &Store, position: Position) -> Result<Option<Bytes>, StoreError> {
+    fn examine(
+        &self,
+        store: &Store,
+        pass: &mut Pass,
+        position: Position,
+    ) -> Result<Option<Bytes>, StoreError> {
         // The search for the queue offset takes many more reads than the record itself.
         let record = store.indexed_record(position)?;
         let fits = |record: &Record<'_>| {
@@ -369,6 +374,8 @@ impl KeySearch {
             return Ok(None);
         }
         let message = store.message_at(position, self.store_host)?;
+        // At level 2, the original of a moved message expires before its segment is trimmed.
+        pass.may_miss_copy |= message.is_none();
         Ok(message.filter(|message| (self.selects)(&Record::stored(message))))
     }
 

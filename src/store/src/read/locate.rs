@@ -100,7 +100,7 @@ impl Shared {
     }
 
     /// Returns a queue's row in a segment's index. `block` is a hint for the row's block.
-    fn row_of(
+    pub(super) fn row_of(
         &self,
         segment: &Sealed,
         topic: &str,

@@ -8,6 +8,7 @@
 //! losses that a group has not moved past, and marks those that it cannot count.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use quorumlog_protocol::body::stats::DeletedUnread;
@@ -16,6 +17,7 @@ use quorumlog_protocol::patterns::GroupPatterns;
 use quorumlog_runtime::sabotage::{self, Sabotage};
 
 use crate::Store;
+use crate::format::expiry::ExpiryCause;
 use crate::index::queue_item::QueueKey;
 use crate::state::apply_pop::min_of;
 use crate::state::epoch::MARGIN;
@@ -96,6 +98,8 @@ impl State {
 
     /// Counts the losses that a state from a checkpoint still shows.
     pub(crate) fn recover_losses(&mut self) {
+        let recorded = self.metadata.losses.values().flat_map(BTreeMap::values);
+        self.losses.latest_ms = recorded.map(|loss| loss.latest_ms).max();
         let epoch = self.metadata.first_offset;
         self.add_losses(
             |_, queue| queue.min,
@@ -145,7 +149,7 @@ impl State {
     }
 
     /// Counts the waiting dead letters that a trim has deleted, given their numbers `before` it.
-    pub(super) fn count_trimmed_dead_letters(&mut self, before: Vec<(String, u64)>) {
+    pub(crate) fn count_trimmed_dead_letters(&mut self, before: Vec<(String, u64)>) {
         for (group, waiting) in before {
             let deleted = waiting - self.metadata.dead_letters.count(&group);
             let loss = Loss::at(self.metadata.clock.log_time_ms, deleted as i64);
@@ -158,20 +162,33 @@ impl Store {
     /// Returns the known losses of one group or of all groups at log time `now_ms`, latest first.
     pub fn deleted_unread(&self, group: Option<&str>, now_ms: i64) -> Vec<DeletedUnread> {
         let state = self.shared.read();
-        let by_group = &state.losses.by_group;
-        let groups: Vec<_> = match group {
-            Some(group) => by_group.get_key_value(group).into_iter().collect(),
-            None => by_group.iter().collect(),
+        let names = match group {
+            Some(group) => (Bound::Included(group), Bound::Included(group)),
+            None => (Bound::Unbounded, Bound::Unbounded),
         };
+        let mut merged = BTreeMap::<(&str, &str), (Loss, Option<ExpiryCause>)>::new();
+        for (group, topics) in state.losses.by_group.range::<str, _>(names) {
+            for (topic, loss) in topics {
+                merged.insert((group, topic), (*loss, None));
+            }
+        }
+        for (group, topics) in state.metadata.losses.range::<str, _>(names) {
+            for (topic, recorded) in topics {
+                let (loss, cause) = merged.entry((group, topic)).or_default();
+                loss.add(Loss::at(recorded.latest_ms, recorded.messages));
+                *cause = Some(recorded.cause);
+            }
+        }
         let mut all = Vec::new();
-        for (group, topics) in groups {
-            all.extend(topics.iter().map(|(topic, loss)| DeletedUnread {
-                group: group.clone(),
-                topic: topic.to_string(),
+        for ((group, topic), (loss, cause)) in merged {
+            all.push(DeletedUnread {
+                group: group.into(),
+                topic: topic.into(),
                 messages: loss.messages,
                 is_incomplete: loss.is_incomplete,
                 age_ms: loss.latest_ms.map(|ms| (now_ms - ms).max(0)),
-            }));
+                cause: cause.map(|cause| cause.name().into()),
+            });
         }
         drop(state);
         all.sort_by_key(|loss| loss.age_ms.unwrap_or(i64::MAX));

@@ -6,6 +6,7 @@
 
 pub(super) mod ages;
 pub(super) mod dead_letters;
+pub(super) mod expiry;
 mod fetch;
 pub(super) mod handle;
 pub(super) mod key_lookup;

@@ -215,19 +215,24 @@ impl Store {
         {
             return Ok(Some(Record::stored(&message).store_ms()));
         }
-        let sealed = self.shared.read().sealed.clone();
-        let first_positions = |index: &IndexFile| {
-            let mut positions = BTreeSet::new();
-            for row in index.rows()?.iter().filter(|row| row.first < row.end()) {
-                positions.extend(
-                    index
-                        .run(row, row.first)?
-                        .from(row.first)
-                        .next()
-                        .map(|(_, item)| item.position),
-                );
+        let (sealed, mins) = {
+            let state = self.shared.read();
+            let mut mins = BTreeMap::new();
+            for topic in state.topics.iter() {
+                let queues = topic.queues.iter();
+                mins.extend(queues.map(|(id, queue)| ((topic.incarnation, *id), queue.min)));
             }
-            Ok(positions)
+            (state.sealed.clone(), mins)
+        };
+        let first_positions = |index: &IndexFile| {
+            let retained = index.rows()?.into_iter().filter_map(|row| {
+                let first = row.first.max(*mins.get(&row.queue)?);
+                (first < row.end()).then_some((row, first))
+            });
+            let entries = index.entries_at(&Vec::from_iter(retained))?;
+            Ok(BTreeSet::from_iter(
+                entries.iter().map(|item| item.position),
+            ))
         };
         let of_sealed = sealed
             .iter()
@@ -237,7 +242,9 @@ impl Store {
             let queues = state.topics.iter().flat_map(|topic| topic.queues.values());
             Ok(Some(
                 queues
-                    .filter_map(|queue| Some(queue.active.first()?.position))
+                    .filter_map(|queue| {
+                        queue.estimated_position(queue.min.max(queue.active_first()))
+                    })
                     .collect(),
             ))
         });

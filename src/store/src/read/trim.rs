@@ -38,7 +38,13 @@ pub(super) fn segment_of(ends: &[Position], position: Position) -> usize {
 
 impl State {
     /// Returns up to `limit` offsets of the pending messages in a queue, starting at `from`.
-    fn pending_offsets(&self, topic: &str, id: i32, from: i64, limit: usize) -> Vec<i64> {
+    pub(crate) fn pending_offsets(
+        &self,
+        topic: &str,
+        id: i32,
+        from: i64,
+        limit: usize,
+    ) -> Vec<i64> {
         match topic {
             TIMER_TOPIC => self.metadata.timers.iter_from(from).take(limit).collect(),
             TRANSACTION_HALF_TOPIC => {

@@ -34,6 +34,21 @@ impl Floors {
         let floor = self.0.entry(queue).or_insert(offset);
         *floor = offset.min(*floor);
     }
+
+    /// Returns the floor of a queue, or `i64::MAX` if it has none.
+    pub(super) fn get(&self, queue: QueueKey) -> i64 {
+        self.0.get(&queue).copied().unwrap_or(i64::MAX)
+    }
+}
+
+/// The messages that the consumer groups hold.
+#[derive(Default)]
+pub(super) struct Holds {
+    pub all: Floors,
+    pub protected: Floors,
+    /// By topic, the sorted groups that have offsets, hold nothing, and are not abandoned.
+    pub released: BTreeMap<String, Vec<String>>,
+    consumed_letters: BTreeSet<String>,
 }
 
 /// The sealed segments that retention would delete if no group held them.
@@ -51,6 +66,17 @@ impl Due {
     pub fn end(self) -> Position {
         self.expired.max(self.forced)
     }
+}
+
+/// The facts outside the replicated state on which a plan depends.
+#[derive(Clone, Debug)]
+pub struct ExpiryRule {
+    /// The segments that are due by the settings of the whole log.
+    pub due: Due,
+    /// The groups that hold no messages.
+    pub disposable: GroupPatterns,
+    /// Log time in ms.
+    pub now_ms: i64,
 }
 
 /// The extent of a trim that spares the unread messages.
@@ -246,6 +272,12 @@ impl Store {
         Ok(names)
     }
 
+    /// Returns whether a message of `topic` has ever been deleted.
+    pub fn is_trimmed(&self, topic: &str) -> bool {
+        let state = self.shared.read();
+        state.topics.by_name(topic).is_some_and(is_trimmed)
+    }
+
     /// Returns whether a group has an offset in any queue of `topic`.
     pub fn has_offsets(&self, group: &str, topic: &str) -> bool {
         let state = self.shared.read();
@@ -298,29 +330,25 @@ impl Store {
         }
     }
 
-    /// Plans the deletion of the `due` segments, which must have been sealed before the call. May
-    /// block on disk I/O.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an index can be neither read nor rebuilt.
-    pub fn plan_trim(&self, due: Due, disposable: &GroupPatterns) -> Result<TrimPlan, StoreError> {
-        let mut protected = Floors::default();
-        let mut all = Floors::default();
-        let mut consumed_letters = BTreeSet::new();
+    pub(super) fn holds(&self, disposable: &GroupPatterns) -> Holds {
+        let mut holds = Holds::default();
         self.visit_groups(|state, group| {
+            let offsets = state.metadata.offsets.get(&group.name);
+            let consumed = offsets.into_iter().flat_map(BTreeMap::keys);
+            let mut released: BTreeSet<&str> = consumed.map(String::as_str).collect();
             for (topic, standing) in state.standings(group, disposable) {
                 let is_ignored = match standing {
                     Standing::Protected => sabotage::on(Sabotage::ProtectionIgnored),
                     _ => sabotage::on(Sabotage::ReadersIgnored),
                 };
-                if is_ignored {
+                if is_ignored || standing == Standing::Free {
                     continue;
                 }
+                released.remove(&*topic.name);
                 for (queue, floor) in state.floors_in(&group.name, topic, standing) {
-                    all.lower(queue, floor);
+                    holds.all.lower(queue, floor);
                     if standing == Standing::Protected {
-                        protected.lower(queue, floor);
+                        holds.protected.lower(queue, floor);
                     }
                 }
                 if let Some(owner) = dlq_owner(&topic.name)
@@ -329,14 +357,34 @@ impl Store {
                     && let Some(offsets) = state.offsets_in(&group.name, &topic.name)
                     && offsets.contains_key(&0)
                 {
-                    consumed_letters.insert(owner.to_string());
+                    holds.consumed_letters.insert(owner.to_string());
                 }
             }
+            for topic in released {
+                let groups = holds.released.entry(topic.into()).or_default();
+                groups.push(group.name.clone());
+            }
         });
-        let expired = self.trim_limit(due.expired, &all)?;
+        holds
+    }
+
+    /// Plans the deletion of the due segments, which must have been sealed before the call. May
+    /// block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
+    pub fn plan_trim(&self, rule: &ExpiryRule) -> Result<TrimPlan, StoreError> {
+        let holds = self.holds(&rule.disposable);
+        let expired = self.trim_limit(rule.due.expired, &holds.all)?;
+        let position = expired.max(self.trim_limit(rule.due.forced, &holds.protected)?);
+        let mut kept = Floors::default();
+        for floors in self.kept_longer(position, rule.now_ms)?.into_values() {
+            kept.0.extend(floors.0);
+        }
         Ok(TrimPlan {
-            position: expired.max(self.trim_limit(due.forced, &protected)?),
-            consumed_letters,
+            position: self.trim_limit(position, &kept)?,
+            consumed_letters: holds.consumed_letters,
         })
     }
 

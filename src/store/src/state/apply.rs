@@ -10,7 +10,7 @@ use quorumlog_protocol::names::{
     TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_pending_topic, is_retry_topic,
 };
 use quorumlog_protocol::permission::PERM_READ_WRITE;
-use quorumlog_raft::Position;
+use quorumlog_raft::{Level, Position};
 use quorumlog_runtime::sabotage::{self, Sabotage};
 use smallvec::SmallVec;
 
@@ -56,7 +56,13 @@ impl State {
     ) -> Result<Bytes, EntryOpError> {
         let units = EntryOps::new(payload)?;
         self.unblocked.clear();
+        let before_ms = self.metadata.clock.log_time_ms;
         self.advance_clock(units.time_ms);
+        if self.level >= Level::SECOND {
+            let now_ms = self.metadata.clock.log_time_ms;
+            let timeline = &mut self.metadata.timeline;
+            timeline.advance(before_ms, now_ms, context.payload_position);
+        }
         #[cfg(feature = "testing")]
         self.count_entry();
         let mut outcomes = OutcomeWriter::with_units(units.len());
@@ -257,13 +263,16 @@ impl State {
             topic.stored.add(items.iter().map(|item| item.length));
             self.stored.add(items.iter().map(|item| item.length));
         }
-        let lengths = items.iter().map(|item| u64::from(item.length));
-        let with_items = |total| total + lengths.sum::<u64>();
+        let bytes: u64 = items.iter().map(|item| u64::from(item.length)).sum();
+        let with_items = |total| total + bytes;
         self.metadata.pending_bytes.update(&topic.name, with_items);
         let begin = self.metadata.first_offset;
         let queue = topic.queues.entry(queue_id);
         let queue = queue.or_insert_with(|| Queue::beginning_at(begin));
         let queue_offset = queue.next();
+        if self.level >= Level::SECOND {
+            queue.bytes.end += bytes;
+        }
         queue.note_store_time(first.record.store_ms());
         items.into_iter().for_each(|item| queue.push(item));
         context.grew(&topic.name, queue_id, queue);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorumlog_protocol::pop::Mode;
+use quorumlog_raft::Level;
 
 use super::pending::transactions::endings::Ending;
 use super::popped::Popped;
@@ -207,6 +208,9 @@ impl State {
             }
             Command::BeginQueues { topic, firsts } => self.begin_queues(&topic, &firsts),
             Command::Trim { position, mins } => self.trim(position, &mins),
+            Command::Expire(topics) => self.expire(&topics),
+            Command::Free { position } => self.free(position),
+            Command::DeleteOffsets { group, topic } => self.delete_offsets(&group, &topic),
             Command::ResumeClock { wall_offset_ms } => self.resume_clock(wall_offset_ms),
             Command::StepClock { wall_offset_ms } => {
                 self.metadata.clock.step(wall_offset_ms);
@@ -361,6 +365,10 @@ impl State {
         };
         self.add_tombstone(&topic);
         self.losses.remove_topic(name);
+        self.metadata.losses.retain(|_, topics| {
+            topics.remove(name);
+            !topics.is_empty()
+        });
         self.metadata.dead_letters.trim(name, 0, i64::MAX);
         #[cfg(feature = "testing")]
         self.metadata.labels.remove(name);
@@ -426,6 +434,7 @@ impl State {
         if metadata.groups.remove(name).is_some() {
             self.deleted_groups.record(name, metadata.clock.log_time_ms);
         }
+        metadata.losses.remove(name);
         metadata.halves.orphan_group(name);
         metadata.locks.remove(name);
         metadata.resets.remove(name);
@@ -437,6 +446,20 @@ impl State {
             for retry_topic in self.remove_pops(|group, _| group == name) {
                 self.delete_topic(&retry_topic);
             }
+        }
+        CommandOutcome::Done
+    }
+
+    fn delete_offsets(&mut self, group: &str, topic: &str) -> CommandOutcome {
+        let metadata = &mut self.metadata;
+        self.offset_groups
+            .remove(&mut metadata.offsets, group, topic);
+        retain_in(&mut self.losses.by_group, group, |name| **name != *topic);
+        retain_in(&mut metadata.losses, group, |name| name != topic);
+        retain_in(&mut metadata.resets, group, |queue| queue.topic != topic);
+        retain_in(&mut metadata.locks, group, |queue| queue.topic != topic);
+        for retry_topic in self.remove_pops(|owner, name| owner == group && name == topic) {
+            self.delete_topic(&retry_topic);
         }
         CommandOutcome::Done
     }
@@ -462,7 +485,7 @@ impl State {
             return CommandOutcome::Done;
         }
         let resumed = self.resume_offset(&group, &topic, queue, offset);
-        let offset = resumed.unwrap_or(offset);
+        let mut offset = resumed.unwrap_or(offset);
         // A trim can come between the leader's check of a commit and its entry.
         if let Some(stored) = known.queues.get(&queue)
             && stored.has_deleted(offset)
@@ -470,8 +493,12 @@ impl State {
             && let Some(before) = topics.get(&topic).and_then(|offsets| offsets.get(&queue))
             && !stored.has_deleted(*before)
         {
-            let overtaken = self.losses.overtaken.entry(group.clone()).or_default();
-            overtaken.insert(known.name.clone());
+            if self.level >= Level::SECOND {
+                offset = stored.min;
+            } else {
+                let overtaken = self.losses.overtaken.entry(group.clone()).or_default();
+                overtaken.insert(known.name.clone());
+            }
         }
         let popped = &mut self.metadata.popped;
         if popped.get(&group, &topic, queue).is_some() {
@@ -535,6 +562,20 @@ impl State {
             }
         }
         CommandOutcome::Done
+    }
+}
+
+/// Retains the rows of one group whose keys `keeps` accepts, and removes a group without rows.
+fn retain_in<K: Ord, V>(
+    table: &mut BTreeMap<String, BTreeMap<K, V>>,
+    group: &str,
+    keeps: impl Fn(&K) -> bool,
+) {
+    if let Some(rows) = table.get_mut(group) {
+        rows.retain(|key, _| keeps(key));
+        if rows.is_empty() {
+            table.remove(group);
+        }
     }
 }
 

@@ -125,7 +125,7 @@ impl State {
 
     /// Calls `change` with a group's messages in a queue and with the first offset that no pop has
     /// examined. Then stores the group's offset. Returns `None` if the group has no offset.
-    fn change_popped<T>(
+    pub(super) fn change_popped<T>(
         &mut self,
         group: &str,
         topic: &str,
@@ -361,6 +361,17 @@ impl State {
         self.metadata.popped.iter().map(of_queue).collect()
     }
 
+    /// Makes a group's messages in flight below `min` due, so that the leader requeues them.
+    pub(super) fn evict(&mut self, group: &str, topic: &str, queue: i32, min: i64) {
+        let now_ms = self.metadata.clock.log_time_ms;
+        let popped = self.metadata.popped.get(group, topic, queue);
+        let tail = popped.map(|popped| self.orderly_tail(group, topic, popped));
+        self.metadata.popped.update(group, topic, queue, |popped| {
+            popped.evict_below(min, now_ms);
+            popped.evict_waiting(&tail.unwrap_or_default());
+        });
+    }
+
     /// Returns whether a trim must wait because it would delete messages in flight. Those messages
     /// are evicted, unless another trim is already waiting.
     pub(crate) fn defers_trim(&mut self, position: Position, mins: &[(QueueKey, i64)]) -> bool {
@@ -381,16 +392,8 @@ impl State {
             return false;
         }
         if self.metadata.deferred_trim.is_none() {
-            let now_ms = self.metadata.clock.log_time_ms;
             for (group, topic, queue, min) in needed {
-                let popped = self.metadata.popped.get(&group, &topic, queue);
-                let tail = popped.map(|popped| self.orderly_tail(&group, &topic, popped));
-                self.metadata
-                    .popped
-                    .update(&group, &topic, queue, |popped| {
-                        popped.evict_below(min, now_ms);
-                        popped.evict_waiting(&tail.unwrap_or_default());
-                    });
+                self.evict(&group, &topic, queue, min);
             }
             self.metadata.deferred_trim = Some((position, mins.to_vec()));
         }

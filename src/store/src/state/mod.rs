@@ -5,6 +5,7 @@
 
 pub(super) mod apply;
 pub(super) mod apply_command;
+mod apply_expiry;
 pub(crate) mod apply_pop;
 pub(super) mod changes;
 pub mod counts;
@@ -19,6 +20,7 @@ pub(super) mod queue;
 pub(super) mod resets;
 pub(super) mod sessions;
 pub(super) mod settings;
+pub(super) mod timeline;
 mod validate;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -45,17 +47,18 @@ use self::popped::requeued::Requeued;
 use self::popped::table::PopTable;
 use self::queue::Queue;
 use self::queue::dead_letters::DeadLetters;
-use self::queue::losses::Losses;
+use self::queue::losses::{Losses, RecordedLosses};
 use self::sessions::Sessions;
 use self::sessions::replacements::{RecentReplacements, Replacements};
 use self::settings::Settings;
+use self::timeline::Timeline;
 use super::clock::ClockState;
 use super::format::audit::{AuditEvent, AuditRecord};
 use super::format::command::{
     NodeInfo, QueueId, RequestMode, SubscriptionGroupConfig, TopicConfig,
 };
 use super::format::pending::{PendingMessage, TimerKind};
-use super::index::index_file::SealedContent;
+use super::index::index_file::{SealedContent, SealedQueue};
 use super::index::queue_item::{QueueKey, TimerItem};
 use super::index::sealed::Sealed;
 
@@ -96,6 +99,11 @@ impl Topic {
     pub(crate) fn has_queue(&self, queue: i32) -> bool {
         u32::try_from(queue)
             .is_ok_and(|queue| queue < self.config.read_queues.max(self.config.write_queues))
+    }
+
+    /// Returns whether routes offer a queue to consumers.
+    pub(crate) fn is_readable(&self, queue: i32) -> bool {
+        queue < self.config.read_queues as i32
     }
 }
 
@@ -221,6 +229,10 @@ pub(crate) struct Metadata {
     /// Tombstones of deleted topics, oldest first, at most [`TOMBSTONES_MAX`].
     pub tombstones: VecDeque<TopicTombstone>,
     pub dead_letters: DeadLetters,
+    /// Empty at level 1.
+    pub timeline: Timeline,
+    /// The unread messages that an expiry has moved a group past. Empty at level 1.
+    pub losses: RecordedLosses,
     /// The labels of topics, at the test level.
     #[cfg(feature = "testing")]
     pub labels: BTreeMap<String, String>,
@@ -290,6 +302,9 @@ impl State {
         if now > self.level {
             let was = std::mem::replace(&mut self.level, now);
             self.audit_change(AuditEvent::Level { was, now });
+            if was < Level::SECOND {
+                self.remove_ineffective_limits();
+            }
         }
     }
 
@@ -390,14 +405,20 @@ impl State {
         for topic in self.topics.iter_mut() {
             for (&id, queue) in &mut topic.queues {
                 let (first, items) = (queue.active_first(), std::mem::take(&mut queue.active));
-                if queue.min < queue.next() {
-                    queues.push(((topic.incarnation, id), first, items));
+                if queue.min < queue.next() || !items.is_empty() {
+                    queues.push(SealedQueue {
+                        key: (topic.incarnation, id),
+                        first,
+                        end_bytes: queue.bytes.end,
+                        items,
+                    });
                 }
             }
         }
         let timers = std::mem::take(&mut self.timers).into_iter();
         let content = SealedContent {
             sealed_ms: self.metadata.clock.log_time_ms,
+            has_totals: self.level >= Level::SECOND,
             queues,
             keys: self.keys.seal(),
             timers: timers

@@ -41,25 +41,30 @@ impl OffsetGroups {
         table.entry(group).or_default().entry(topic).or_default()
     }
 
+    pub(crate) fn remove(&mut self, table: &mut Table, group: &str, topic: &str) {
+        if let Entry::Occupied(mut topics) = table.entry(group.into()) {
+            topics.get_mut().remove(topic);
+            if topics.get().is_empty() {
+                topics.remove();
+            }
+        }
+        if let Entry::Occupied(mut groups) = self.0.entry(topic.into()) {
+            groups.get_mut().remove(group);
+            if groups.get().is_empty() {
+                groups.remove();
+            }
+        }
+    }
+
     pub(crate) fn remove_topic(&mut self, table: &mut Table, topic: &str) {
         for group in self.0.remove(topic).unwrap_or_default() {
-            if let Entry::Occupied(mut topics) = table.entry(group) {
-                topics.get_mut().remove(topic);
-                if topics.get().is_empty() {
-                    topics.remove();
-                }
-            }
+            self.remove(table, &group, topic);
         }
     }
 
     pub(crate) fn remove_group(&mut self, table: &mut Table, group: &str) {
         for topic in table.remove(group).unwrap_or_default().into_keys() {
-            if let Entry::Occupied(mut groups) = self.0.entry(topic) {
-                groups.get_mut().remove(group);
-                if groups.get().is_empty() {
-                    groups.remove();
-                }
-            }
+            self.remove(table, group, &topic);
         }
     }
 }

@@ -389,6 +389,13 @@ impl Popped {
         }
     }
 
+    /// Lets the pop after an orderly batch start at `offset` at the earliest.
+    pub(crate) fn skip_to(&mut self, offset: i64) {
+        if let Some(orderly) = &mut self.orderly {
+            orderly.next = orderly.next.max(offset);
+        }
+    }
+
     /// Gives the rest of an orderly batch new attempts, after its first message was dead-lettered.
     pub(crate) fn restart_orderly_attempts(&mut self) {
         if self.is_orderly() {

@@ -9,6 +9,7 @@ use std::ops::Range;
 use quorumlog_raft::Position;
 use serde::{Deserialize, Serialize};
 
+use crate::format::expiry::QueueStart;
 use crate::index::queue_item::IndexEntry;
 
 /// The smallest decrease of the store time, in ms, that ends a run. Concurrent writes can reach the
@@ -46,7 +47,12 @@ pub(crate) struct Queue {
     runs: Vec<RunEnd>,
     /// The latest store time in the current run, in Unix ms.
     latest_ms: i64,
-    /// Index entries in the active segment. Empty whenever a checkpoint is taken.
+    /// The total record length of the messages before `min`, and of all messages. Only the messages
+    /// of level 2 count. A checkpoint has the totals in a section of their own.
+    #[serde(skip)]
+    pub bytes: Range<u64>,
+    /// Index entries in the active segment, including those of expired messages. Empty whenever a
+    /// checkpoint is taken.
     #[serde(skip)]
     pub active: Vec<IndexEntry>,
     /// Payload position of the last entry that added a message, and the queue's index in that
@@ -79,7 +85,7 @@ impl Queue {
     /// Panics unless the offsets are in order, the queue has reached the offset `epoch`, and its
     /// active messages are in `segment`.
     pub(crate) fn check_invariants(&self, epoch: i64, segment: Range<Position>) {
-        let order = [0, self.begin, self.min, self.active_first(), self.next];
+        let order = [0, self.begin, self.min, self.next];
         assert!(order.is_sorted(), "queue offsets out of order: {order:?}");
         assert!(epoch <= self.next, "{order:?} precede the epoch {epoch}");
         let gaps = self.gaps.iter().flat_map(|gap| [gap.start, gap.end]);
@@ -200,6 +206,20 @@ impl Queue {
         self.positions.0 = self.positions.0.max(position);
         self.gaps.retain(|gap| gap.end > self.min);
         self.runs.retain(|run| run.last >= self.min);
+    }
+
+    pub(crate) fn start(&self) -> QueueStart {
+        QueueStart {
+            offset: self.min,
+            bytes: self.bytes.start,
+            position: self.positions.0,
+        }
+    }
+
+    /// Drops the messages before `start`.
+    pub(crate) fn expire(&mut self, start: QueueStart) {
+        self.trim(start.offset, start.position);
+        self.bytes.start = start.bytes.min(self.bytes.end);
     }
 
     /// Returns the position of the message at `offset`. For a sealed segment the position is

@@ -15,7 +15,8 @@ impl State {
     pub(crate) fn command_at(&mut self, command: Command, position: Position) -> CommandOutcome {
         let replacements = &self.metadata.replacements;
         match &command {
-            Command::ResetOffsets { group, topic, .. } => {
+            Command::ResetOffsets { group, topic, .. }
+            | Command::DeleteOffsets { group, topic } => {
                 self.record_replacement(group, Some(topic), position)
             }
             Command::DeleteGroup { name, .. } | Command::DeleteTopic { name } => {

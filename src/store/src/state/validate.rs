@@ -4,8 +4,8 @@
 //! would stop the whole group permanently. Handlers never propose a command that is rejected here.
 //!
 //! Every replica must reject the same commands. Most checks read only replicated state. The checks
-//! of `Trim` and `BeginEpoch` also read the start of the active segment, which can differ between
-//! replicas. They agree because every log starts a segment at a trim that reaches into its active
+//! of `Trim`, `Free` and `BeginEpoch` also read the start of the active segment, which can differ
+//! between replicas. They agree because every log starts a segment at a trim that reaches into its active
 //! segment, and at the membership entry that precedes `BeginEpoch` (`raft/src/log/boundary.rs`).
 
 use quorumlog_protocol::names::{QUEUES_MAX, is_pending_topic};
@@ -69,6 +69,7 @@ impl State {
             Command::Trim { position, mins } => {
                 require(self.is_sealed(*position, mins), Rejection::Trim)
             }
+            Command::Free { position } => require(*position <= self.segment, Rejection::Trim),
             Command::ResumeClock { wall_offset_ms } | Command::StepClock { wall_offset_ms } => {
                 check_time(*wall_offset_ms)
             }
@@ -110,6 +111,8 @@ impl State {
             | Command::SetKeyValue { .. }
             | Command::SwitchToPull { .. }
             | Command::ChangeUser { .. }
+            | Command::Expire(_)
+            | Command::DeleteOffsets { .. }
             | Command::Noop => Ok(()),
         }
     }

@@ -27,7 +27,7 @@ struct LogState {
     elections: u64,
     snapshot: Option<Checkpoint>,
     /// The entry that has raised the format level to the highest known level.
-    raised: Option<EntryId>,
+    raised: Option<(EntryId, Level)>,
 }
 
 /// A log of segments in memory.
@@ -87,12 +87,11 @@ impl FakeLog {
         state.segments.push(position);
     }
 
-    /// Appends a membership entry with the test level.
-    #[cfg(feature = "testing")]
+    /// Appends a membership entry with the highest level that this node reads.
     pub fn raise_level(&self) -> Committed {
         self.begin_segment();
         let id = self.append(Bytes::new()).id;
-        self.state.lock().raised = Some(id);
+        self.state.lock().raised = Some((id, self.level_max));
         self.committed(id.index as usize)
     }
 
@@ -123,11 +122,12 @@ impl LogState {
             term,
             index: number as u64,
         };
-        let members_id = self.raised.filter(|raised| raised.index <= id.index);
+        let raised = self.raised.filter(|(at, _)| at.index <= id.index);
+        let members_id = raised.map(|(at, _)| at);
         let mut members = Members::default();
-        if members_id.is_some() {
+        if let Some((_, level)) = raised {
             members.nodes.insert(1, Peer::at("n0:1"));
-            members.set_level(Level::KNOWN);
+            members.set_level(level);
         }
         Committed {
             id,

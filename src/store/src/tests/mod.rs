@@ -5,6 +5,7 @@ mod apply;
 mod cold;
 mod entry;
 mod epoch;
+mod expiry;
 mod fake_log;
 mod key;
 mod key_runs;

@@ -7,7 +7,7 @@ use crate::common::prelude::*;
 
 async fn upgrade(group: &mut Deployment, at: usize) {
     done(group.stop(at).await);
-    group[at].launch.environment = vec![("QUORUMLOG_TEST_LEVEL".into(), "2".into())];
+    group[at].launch.environment = vec![("QUORUMLOG_TEST_LEVEL".into(), "3".into())];
     done(group.start(at));
 }
 
@@ -23,11 +23,12 @@ async fn no_group_is_finalized_until_all_selected_groups_are_ready() {
         .until("status", 0, &["2 of 2", "format level 1"])
         .await;
     let (status, finalize) = ("upgrade status", "upgrade finalize --yes");
+    shell.until(finalize, 0, &["broker-b from 1 to 2"]).await;
 
     upgrade(&mut first, 0).await;
     upgrade(&mut second, 0).await;
     shell
-        .until(status, 0, &["all members read level 2", "Upgrade n1, n2"])
+        .until(status, 0, &["all members read level 3", "Upgrade n1, n2"])
         .await;
     shell
         .run(finalize, 1, &["broker-b: nothing was changed"])
@@ -43,7 +44,7 @@ async fn no_group_is_finalized_until_all_selected_groups_are_ready() {
     shell.until("status", 0, &["2 of 2"]).await;
     shell.run("upgrade finalize", 1, &["Add --yes"]).await;
     shell
-        .run("upgrade finalize --dry-run", 0, &["broker-b from 1 to 2"])
+        .run("upgrade finalize --dry-run", 0, &["broker-b from 2 to 3"])
         .await;
     assert_eq!(shell.json(status, 0, "/0/state").await, json!(["ready"]));
     shell
@@ -54,9 +55,9 @@ async fn no_group_is_finalized_until_all_selected_groups_are_ready() {
         )
         .await;
     let groups = json!([[
-        {"broker": "broker-a", "previous": 1, "level": 2},
-        {"broker": "broker-b", "previous": 2, "level": 2},
+        {"broker": "broker-a", "previous": 2, "level": 3},
+        {"broker": "broker-b", "previous": 3, "level": 3},
     ]]);
     assert_eq!(shell.json(finalize, 0, "/groups").await, groups);
-    assert_eq!(shell.json("status", 0, "/0/format_level").await, json!([2]));
+    assert_eq!(shell.json("status", 0, "/0/format_level").await, json!([3]));
 }

@@ -1,4 +1,4 @@
-//! Rolling upgrades from format level 1 to the level 2 of test builds.
+//! Rolling upgrades from format level 1 to the level 3 of test builds.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,8 +17,8 @@ use crate::messaging::retention::{KEYS, displace};
 use crate::replication::followers::in_one_write;
 
 const OLD: u16 = 1;
-const NEW: u16 = 2;
-const CANNOT_READ: &str = "needs format level 2";
+const NEW: u16 = 3;
+const CANNOT_READ: &str = "needs format level 3";
 
 /// Returns the files of three voters with small segments, and with the further `lines`.
 fn files(lines: &str) -> Vec<String> {
@@ -80,7 +80,7 @@ fn finalize(level: impl ToString) -> Frame {
     Frame::request(FINALIZE_UPGRADE).with("level", level.to_string())
 }
 
-/// Repeats the request for level 2 until its response has the code `expected`, and `text`. Any
+/// Repeats the request for the new level until its response has the code `expected`, and `text`. Any
 /// earlier attempt must fail.
 async fn finalize_returns(node: &Connection, expected: i32, text: &str) {
     until_ok("the expected response", async || {
@@ -137,7 +137,7 @@ async fn mixed_versions_keep_the_same_state_and_the_old_binary_can_return() {
     for (leader, follower) in [(2, 0), (0, 2)] {
         make_leader(&brokers, leader).await;
         let follower = brokers.connect(follower).await;
-        // At level 2, this request would become the new command.
+        // At the new level, this request would become the new command.
         create_topic(&follower, &format!("led-by-{leader}")).await;
         finalize_returns(&follower, INVALID_PARAMETER, "n2").await;
     }
@@ -251,7 +251,7 @@ async fn a_finalization_after_a_clock_step_keeps_pipelined_sends_in_order_and_fi
     requests.insert(10, finalize(NEW));
     let mut replies = in_one_write(brokers.address(1), requests.into_iter()).await;
     let finalized = replies.remove(10);
-    assert_eq!(finalized.number("level"), Some(2_i64), "{finalized:?}");
+    assert_eq!(finalized.number("level"), Some(3_i64), "{finalized:?}");
     for (offset, reply) in (1_i64..).zip(replies) {
         let result = (reply.code, reply.number("queueOffset"));
         assert_eq!(result, (code::SUCCESS, Some(offset)), "{reply:?}");
@@ -335,7 +335,7 @@ async fn a_master_needs_its_slave_and_a_promotion_keeps_the_level() {
     create_topic(&master, "labeled").await;
     assert_eq!(
         master.runtime_info().await.expect("a table")["formatLevel"],
-        "2"
+        "3"
     );
     sent.are_served_by(&master).await;
 }
@@ -364,7 +364,7 @@ async fn a_stranger_and_an_invalid_level_change_nothing() {
     }
     identify(Some(Signer::new("root", PASSWORD.as_bytes())));
     let admin = brokers.connect(0).await;
-    for level in ["", "0", "-1", "3", "65538", "two"] {
+    for level in ["", "0", "-1", "4", "65538", "two"] {
         assert_eq!(
             code_of(&admin, finalize(level)).await,
             INVALID_PARAMETER,
@@ -374,6 +374,6 @@ async fn a_stranger_and_an_invalid_level_change_nothing() {
     healthy_at(&brokers, OLD).await;
     finalize_returns(&admin, 0, "").await;
     brokers
-        .until_said(0, r#"arguments="level=2" result="done""#)
+        .until_said(0, r#"arguments="level=3" result="done""#)
         .await;
 }

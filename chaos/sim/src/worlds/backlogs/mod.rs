@@ -4,7 +4,8 @@
 //! protected group, and under the age limit also a group without a setting, must receive all its messages and retries (I-78), and sends must resume after
 //! its backlog has ended (I-70). Dead letters must outlive the log (I-79). Deletions that free no
 //! space must stop (I-80). A group with a rare tag must hold the log only for its matches
-//! (I-86).
+//! (I-86). A quarter of the runs raise the format level, and end with a size limit of the
+//! producer's topic, which must count what it deletes (I-88).
 
 mod clients;
 mod plan;
@@ -22,4 +23,5 @@ pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("leader_changes", 50),
     ("rare_tags", 10),
     ("snapshots", 10),
+    ("topic_limits", 15),
 ];

@@ -64,6 +64,8 @@ pub struct Plan {
     pub(super) seed: u64,
     pub(super) limit: Limit,
     pub(super) episodes: Vec<Episode>,
+    /// Whether the group changes to format level 2 before its first episode.
+    pub(super) finalizes: bool,
 }
 
 impl Plan {
@@ -97,6 +99,7 @@ impl Plan {
             seed,
             limit,
             episodes: episodes.collect(),
+            finalizes: seed % 4 == 3,
         }
     }
 }

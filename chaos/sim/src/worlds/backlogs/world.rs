@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_config::Config;
-use quorumlog_drills::wire::Topic;
+use quorumlog_drills::wire::{Frame, Topic};
+use quorumlog_protocol::codes::request;
 use quorumlog_store::Store;
 use tokio::time::{Instant, timeout};
 
@@ -27,6 +28,9 @@ const SEGMENT_BYTES: u64 = 128 << 10;
 const DISK_BYTES: u64 = 5 << 20;
 /// The group whose dead letters wait throughout a run.
 const FAILING_GROUP: &str = "failing";
+/// The group that a size limit of [`TOPIC_BYTES`] passes.
+const LIMITED_GROUP: &str = "limited";
+const TOPIC_BYTES: u64 = 1 << 20;
 /// The time in which a group without faults must serve a client, or fill its disks.
 const PATIENCE_MS: u64 = 20_000;
 /// The time in which sends must resume after the cause of a full disk has ended.
@@ -43,6 +47,7 @@ const KEEPS_UNREAD: &str = "I-78 a stopped group loses nothing";
 const KEEPS_LETTERS: &str = "I-79 dead letters outlive the log";
 const STOPS: &str = "I-80 futile deletion stops";
 const HOLDS_MATCHES: &str = "I-86 a filtered group holds only its matches";
+const COUNTS_LOSSES: &str = "I-88 a limit counts what it deletes";
 
 struct World {
     voters: Voters,
@@ -89,7 +94,7 @@ pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
     for node in &world.voters.nodes {
         node.disk.set_size(DISK_BYTES);
     }
-    let verdict = world.run(&plan.episodes);
+    let verdict = world.run(&plan);
     world.voters.finish(verdict, world.counts)
 }
 
@@ -115,7 +120,7 @@ impl Driver for World {
 }
 
 impl World {
-    fn run(&mut self, episodes: &[Episode]) -> Verdict {
+    fn run(&mut self, plan: &Plan) -> Verdict {
         let failing = self.group(FAILING_GROUP.into(), Consumer::Pull, true);
         self.serve(async move {
             failing.call(Topic::new(BULK_TOPIC, 1).request()).await;
@@ -126,7 +131,12 @@ impl World {
         let producer = produce(self.voters.clients.clone(), self.sends.clone());
         self.voters.simulation.scheduler.spawn(producer);
         self.check_turnover()?;
-        for (number, episode) in episodes.iter().enumerate() {
+        if plan.finalizes {
+            let operator = self.group(LIMITED_GROUP.into(), Consumer::Pull, true);
+            let finalize = Frame::request(request::FINALIZE_UPGRADE).with("level", 2);
+            self.serve(async move { operator.call(finalize).await })?;
+        }
+        for (number, episode) in plan.episodes.iter().enumerate() {
             self.voters.trace.note(format_args!("{episode:?}"));
             match episode.cause {
                 Cause::Backlog(backlog) => self.play_backlog(number, backlog, episode)?,
@@ -134,6 +144,9 @@ impl World {
                 Cause::Snapshots(nodes) => self.play_snapshots(nodes, episode.crashes)?,
             }
             self.check_turnover()?;
+        }
+        if plan.finalizes {
+            self.play_topic_limit()?;
         }
         check_one_history(self.voters.running())?;
         check_digests(self.voters.running())
@@ -222,6 +235,45 @@ impl World {
         drop(committed);
         self.wait(500)?;
         self.serve(async move { group.delete().await })
+    }
+
+    /// A group stops reading the producer's topic, and the leader crashes twice.
+    fn play_topic_limit(&mut self) -> Verdict {
+        self.counts.add("topic_limits");
+        let group = self.group(LIMITED_GROUP.into(), Consumer::Pull, true);
+        let (_, start) = self.latest().queue_bounds(BULK_TOPIC, 0).unwrap_or((0, 0));
+        self.serve(async move {
+            let limit = format!("+reserve.bytes={TOPIC_BYTES}");
+            let update = Topic::new(BULK_TOPIC, 1).request();
+            group.call(update.with("attributes", limit)).await;
+            group.start_at(BULK_TOPIC, start).await;
+        })?;
+        // The leader raises a commit below the minimum, which is no loss.
+        self.wait(200)?;
+        let unread = |store: &Store| {
+            let offset = store.consumer_offset(LIMITED_GROUP, BULK_TOPIC, 0);
+            let losses = store.deleted_unread(Some(LIMITED_GROUP), 0);
+            offset.unwrap_or(0) - losses.iter().map(|loss| loss.messages).sum::<i64>()
+        };
+        let start = unread(self.latest());
+        for _ in 0..2 {
+            self.check_passes_the_group()?;
+            let start_ms = self.now_ms() + 1_000;
+            self.voters.nodes[self.voters.leader].take_down(Ending::Crash, start_ms);
+            self.wait(2_000)?;
+        }
+        self.check_passes_the_group()?;
+        for store in self.voters.running().map(|node| &node.store) {
+            let (min, _) = store.queue_bounds(BULK_TOPIC, 0).unwrap_or((0, 0));
+            let offset = store.consumer_offset(LIMITED_GROUP, BULK_TOPIC, 0);
+            let bytes = store.topic_bytes(BULK_TOPIC);
+            require(
+                offset == Some(min) && unread(store) == start && bytes < 2 * TOPIC_BYTES,
+                COUNTS_LOSSES,
+                format!("from {start} to {offset:?} of {min}, with {bytes} bytes"),
+            )?;
+        }
+        Ok(())
     }
 
     fn check_passes_the_group(&mut self) -> Verdict {

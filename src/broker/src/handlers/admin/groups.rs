@@ -24,7 +24,7 @@ use super::Admin;
 use super::topics::requested_page;
 use crate::handlers::context::attributes::{check_deletion, check_value};
 use crate::handlers::context::errors::truncate_for_remark;
-use crate::handlers::retention::protection;
+use crate::handlers::retention::{expiry, protection};
 use crate::routing::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
 use crate::routing::request::Request;
 use crate::routing::write::Write;
@@ -35,7 +35,7 @@ const DEFAULT_RETRY_POLICY: &str = r#"{"type":"CUSTOMIZED"}"#;
 
 pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
     admin!(SET_MESSAGE_REQUEST_MODE => write set_request_mode, Admin(set_request_mode)),
-    // Both requests can release a group, which must work on a full disk.
+    // These three requests can release a group, which must work on a full disk.
     Endpoint::write(
         RequestKind::Admin(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP),
         WriteKind::Reclaim,
@@ -48,6 +48,13 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
         WriteKind::Reclaim,
         Audience::Admin(needs::delete_group),
         &delete,
+        &done,
+    ),
+    Endpoint::write(
+        RequestKind::Admin(code::DELETE_OFFSETS),
+        WriteKind::Reclaim,
+        Audience::Admin(needs::reset_offsets),
+        &delete_offsets,
         &done,
     ),
     admin!(GET_ALL_SUBSCRIPTIONGROUP_CONFIG => read all_groups, Observer(list_groups), StaleRead)
@@ -110,6 +117,27 @@ fn delete(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
         with_offsets: with_offsets && name != names::TRANSACTION_GROUP,
     };
     protection::admit(&node.retention, &name, None, command.into()).map(Prepared::Write)
+}
+
+fn delete_offsets(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
+    let ext = &request.frame().header.ext;
+    let (group, topic) = (ext.required("group")?, ext.required("topic")?);
+    names::check_group(group).map_err(invalid)?;
+    names::check_topic(topic).map_err(invalid)?;
+    expiry::require_level(node, "the deletion of offsets in one topic")?;
+    // Without its offset, a group would read all of these messages again.
+    if group == names::TRANSACTION_GROUP || names::is_retry_topic(topic) {
+        return Err(invalid(format!(
+            "the broker needs the offsets of {group} in {topic}. Reset them instead"
+        )));
+    }
+    if node.store.keeps_unread(group, topic) {
+        return Err(invalid(format!(
+            "{group} is protected in {topic}. Remove the topic from its keep.unread first"
+        )));
+    }
+    let (group, topic) = (group.into(), topic.into());
+    Ok(Command::DeleteOffsets { group, topic }.into())
 }
 
 fn one_group(node: &Admin, request: &Request) -> Result<Reply, Failure> {

@@ -1,4 +1,4 @@
-//! Admin requests that create, update, delete and list topics.
+//! Admin requests that create, update, purge, delete and list topics.
 //!
 //! System topics cannot be changed by request. Automatic creation on the first send is in `send`.
 
@@ -20,6 +20,7 @@ use super::Admin;
 use crate::handlers::context::attributes;
 use crate::handlers::context::topic_settings::settings;
 use crate::handlers::retention::deletion::delete_expired;
+use crate::handlers::retention::expiry::{admit_limits, require_level};
 use crate::handlers::retention::offsets::start_new_queues;
 use crate::routing::endpoint::{Audience, Endpoint, Prepared, admin, done, needs};
 use crate::routing::request::Request;
@@ -45,6 +46,13 @@ pub(super) const ENDPOINTS: &[Endpoint<Admin>] = &[
         &delete,
         &done,
     ),
+    Endpoint::write(
+        RequestKind::Admin(code::PURGE_TOPIC),
+        WriteKind::Reclaim,
+        Audience::Admin(needs::delete_topic),
+        &purge,
+        &done,
+    ),
     admin!(UPDATE_AND_CREATE_TOPIC_LIST => write create_all, Admin(create_topics)),
     admin!(CLEAN_EXPIRED_CONSUMEQUEUE => read clean, Admin(update_cluster), ThisNode),
     admin!(CLEAN_UNUSED_TOPIC => read clean, Admin(update_cluster), ThisNode),
@@ -64,6 +72,7 @@ fn create(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     let asked = CreateTopic::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let topic = requested_topic(&asked, node.store.topic(asked.topic), &node.config)?;
+    admit_limits(&node.retention, &topic)?;
     let command = Command::PutTopic(topic.clone());
     #[cfg(feature = "testing")]
     let command = match labels_topics(node) {
@@ -114,6 +123,9 @@ fn create_all(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
         requested_topic(&asked, node.store.topic(asked.topic), &node.config)
     });
     let topics: Vec<_> = topics.collect::<Result<_, _>>()?;
+    for topic in &topics {
+        admit_limits(&node.retention, topic)?;
+    }
     let write = node.creation(request, Command::PutTopics(topics.clone()))?;
     start_new_queues(&node.retention, request, &topics, write).map(Prepared::Write)
 }
@@ -129,6 +141,19 @@ fn delete(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
     deletable(name, &node.config)?;
     let name = name.to_string();
     Ok(Command::DeleteTopic { name }.into())
+}
+
+fn purge(node: &Admin, request: &Request) -> Result<Prepared, Failure> {
+    let name = request.frame().header.ext.text("topic").unwrap_or_default();
+    deletable(name, &node.config)?;
+    require_level(node, "a purge")?;
+    let absent = || {
+        (
+            response::TOPIC_NOT_EXIST,
+            format!("topic {name} does not exist"),
+        )
+    };
+    Ok(node.store.plan_purge(name).ok_or_else(absent)?.into())
 }
 
 /// Returns one topic's configuration. RocketMQ's proxy reads the topic's message type from it.

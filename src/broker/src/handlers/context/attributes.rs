@@ -14,9 +14,7 @@ const FIXED: [(&str, &str); 2] = [(QUEUE_TYPE, "SimpleCQ"), (CLEANUP_POLICY, "DE
 
 /// Parses a topic's stored attributes, which are comma-separated `+key=value` pairs.
 pub(crate) fn read(kept: &str) -> BTreeMap<&str, &str> {
-    kept.split(',')
-        .filter_map(|part| part.strip_prefix('+')?.split_once('='))
-        .collect()
+    attributes::stored_pairs(kept).collect()
 }
 
 /// Returns the message types that a topic with the stored attributes `kept` accepts. A topic
@@ -125,7 +123,7 @@ mod tests {
     fn attributes_change_by_rocketmqs_rules() {
         const BATCH: &str = "+queue.type=BatchCQ";
         const FIFO: &str = "+message.type=FIFO";
-        const YEAR: &str = "+reserve.time=8760";
+        const LITE: &str = "+lite.topic.expiration=9";
         for (before, requested, expected) in [
             (None, BATCH, Ok(BATCH)),
             (Some(FIFO), "", Ok(FIFO)),
@@ -135,15 +133,19 @@ mod tests {
                 Ok("+reserve.time=-1"),
             ),
             (None, "+message.type=X", Err("is not one of")),
-            (None, YEAR, Err("is not supported")),
-            (Some(YEAR), YEAR, Ok(YEAR)),
+            (None, LITE, Err("is not supported")),
+            (Some(LITE), LITE, Ok(LITE)),
             (
-                Some(YEAR),
+                Some(LITE),
                 FIFO,
-                Ok("+message.type=FIFO,+reserve.time=8760"),
+                Ok("+lite.topic.expiration=9,+message.type=FIFO"),
             ),
-            (Some(YEAR), "+reserve.time=1", Err("is not supported")),
-            (Some(YEAR), "-reserve.time", Ok("")),
+            (
+                Some(LITE),
+                "+lite.topic.expiration=1",
+                Err("is not supported"),
+            ),
+            (Some(LITE), "-lite.topic.expiration", Ok("")),
             (None, "+reserve.time=-1,-reserve.time", Err("twice")),
             (Some(""), "-message.type", Ok("")),
             (Some(""), "-mesage.type", Err("nonexistent")),

@@ -5,6 +5,9 @@
 //! are never deleted: `copy_forward` first copies them to the end of the log. A trim also stops
 //! before the messages that a consumer group still has to read, and before the dead letters that
 //! `dead_letters` has yet to copy.
+//!
+//! At format level 2, a round first lets each topic expire on its own. `expiry` then proposes the
+//! same prefix as an expiry of its queues, followed by the deletion of the empty segments.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +17,9 @@ use quorumlog_client::status::DeletionEffect;
 use quorumlog_config::RetentionConfig;
 use quorumlog_raft::{Position, Refusal, WriteKind};
 use quorumlog_runtime::sabotage::{self, Sabotage};
-use quorumlog_store::{Command, Due, LetterRule, Store, StoreError, TrimPlan};
+use quorumlog_store::{
+    Command, Due, ExpiryGoal, ExpiryRule, LetterRule, Store, StoreError, TrimPlan, expiry_commands,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::dead_letters::{self, LetterPlan};
@@ -23,7 +28,7 @@ use super::fence::Ticket;
 use super::hindrance::Hindrance;
 use super::limits::CommonLimits;
 use super::questions::INTERVAL;
-use super::{Retention, agreement, holders, new_topics, offsets};
+use super::{Retention, agreement, expiry, holders, new_topics, offsets};
 use crate::handlers::context::Proposing;
 use crate::handlers::context::errors::unreadable;
 use crate::handlers::pending::copy_forward::{self, Candidates, Planner};
@@ -107,6 +112,7 @@ fn log_losses(node: &Retention, logged_ms: Option<i64>) -> Option<i64> {
             consumer_group = loss.group,
             topic = loss.topic,
             total = loss.messages,
+            cause = loss.cause,
             suppressed,
             "retention deleted unread messages"
         );
@@ -156,21 +162,37 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
     {
         delivery::deliver(node, vec![command.into()]).await?;
     }
-    let disk_percent = reducible_usage(node).await;
+    let mut disk_percent = reducible_usage(node).await;
     let CommonLimits { keys, unreported } = &node.voter_limits.common(node);
     let (ends, end) = node.store.segment_ends();
-    let forced = forced(keys, disk_percent, &ends, end);
     let hour = node.local_time().hour().unsigned_abs().into();
     let is_requested = node.expiry_requested.swap(false, Ordering::Relaxed);
-    let mut due = Due { expired: 0, forced };
+    let mut due = Due {
+        expired: 0,
+        forced: forced(keys, disk_percent, &ends, end),
+    };
     if is_requested || deletes_expired(keys, disk_percent, hour) {
         due.expired = expired(node, keys).await?;
     }
-    let asked = new_topics::before_trim(node, Some(node), due.end()).await;
-    *node.unanswered.write() = asked.clone().ok().flatten();
+    let mut asked = new_topics::before_trim(node, Some(node), due.end()).await;
     if asked != Ok(None) {
         due.expired = 0;
     }
+    if expiry::is_enabled(node) {
+        let before = node.store.trimmed();
+        let unanswered = expiry::expire_topics(node, &rule(node, keys, due)).await?;
+        asked = asked.map(|earlier| earlier.or(unanswered));
+        // The freed segments may end the need for a forced deletion.
+        if node.store.trimmed() > before {
+            tracing::info!(
+                position = node.store.trimmed(),
+                "retention deleted old messages"
+            );
+            disk_percent = 0;
+            due.forced = forced(keys, disk_percent, &ends, end);
+        }
+    }
+    *node.unanswered.write() = asked.clone().ok().flatten();
     let before = node.store.trimmed();
     let mut target = Target::sparing_unread(node, keys, due).await?;
     if target.position < due.end() && agreement::exists(node) {
@@ -181,7 +203,7 @@ async fn round(node: &Proposing<Retention>, planner: &mut Planner) -> Result<Pro
             target = Target::sparing_unread(node, keys, due).await?;
         }
     }
-    let progress = match delete_up_to(node, planner, forced, target).await {
+    let progress = match delete_up_to(node, planner, due.forced, target).await {
         Ok(Progress::Complete) if node.store.trimmed() == before => {
             without_deletion(node, keys, due).await
         }
@@ -228,7 +250,14 @@ async fn without_deletion(
 ) -> Result<Progress, Failure> {
     let hindrance = if due.end() > node.store.trimmed() {
         let disposable = keys.disposable_groups.clone();
-        let first = node.blocking(move |store| holders::of_oldest(store, due, &disposable));
+        let now_ms = node.log_time_ms();
+        let first =
+            node.blocking(
+                move |store| match holders::kept_in_oldest(store, due, now_ms)? {
+                    Some(topic) => Ok(Some(Hindrance::Kept(topic))),
+                    None => holders::of_oldest(store, due, &disposable),
+                },
+            );
         first.await?.map_err(unreadable)?
     } else if node.routing.check_space(WriteKind::Messages).is_err() && is_purged(node) {
         match node.deletion_effect() {
@@ -243,10 +272,19 @@ async fn without_deletion(
     Ok(hindrance.map_or(Progress::Complete, Progress::HeldBack))
 }
 
+fn rule(node: &Retention, keys: &RetentionConfig, due: Due) -> ExpiryRule {
+    ExpiryRule {
+        due,
+        disposable: keys.disposable_groups.clone(),
+        now_ms: node.log_time_ms(),
+    }
+}
+
 /// The position up to which a round deletes.
 #[derive(Clone)]
 struct Target {
     position: Position,
+    rule: ExpiryRule,
     /// The protections that `position` respects.
     ticket: Ticket,
     /// The dead letters that must be copied first.
@@ -261,17 +299,19 @@ impl Target {
         due: Due,
     ) -> Result<Target, Failure> {
         let ticket = node.fence.ticket(node.term());
+        let rule = rule(node, keys, due);
         let mut plan = TrimPlan {
             position: due.end(),
             ..TrimPlan::default()
         };
         if due.end() > node.store.trimmed() {
-            let disposable = keys.disposable_groups.clone();
-            let planned = node.blocking(move |store| store.plan_trim(due, &disposable));
+            let rule = rule.clone();
+            let planned = node.blocking(move |store| store.plan_trim(&rule));
             plan = planned.await?.map_err(unreadable)?;
         }
         Ok(Target {
             position: plan.position,
+            rule,
             ticket,
             letters: LetterRule {
                 count_max: keys.dead_letters,
@@ -423,13 +463,20 @@ async fn trim_command(
 }
 
 /// Proposes the trim of [`trim_command`]. Returns whether `room` holds back a segment, or `None` if
-/// `target` is outdated.
+/// `target` is outdated, or its segments wait for evicted messages at level 2.
 async fn trim(
     node: &Proposing<Retention>,
     target: &Target,
     room: Room,
 ) -> Result<Option<bool>, Failure> {
     let (command, is_held) = trim_command(node, target, room).await?;
+    if let Some(Command::Trim { position, .. }) = command
+        && expiry::is_enabled(node)
+    {
+        let planned = expiry::plan(node, &target.rule, ExpiryGoal::Segments(position)).await?;
+        expiry::execute(node, planned, target.ticket).await?;
+        return Ok((node.store.trimmed() >= position).then_some(is_held));
+    }
     if let Some(command) = command {
         let Some(guard) = node.fence.admit_trim(target.ticket, node.term()) else {
             return Ok(None);
@@ -510,12 +557,22 @@ pub(crate) async fn delete_expired(node: &Retention) -> Result<Prepared, Failure
         expired = 0;
     }
     let target = Target::sparing_unread(node, &keys, Due { expired, forced: 0 }).await?;
-    let (command, _) = trim_command(node, &target, Room::NONE).await?;
+    let (mut command, _) = trim_command(node, &target, Room::NONE).await?;
+    let mut first = Vec::new();
+    if let Some(Command::Trim { position, .. }) = command
+        && expiry::is_enabled(node)
+    {
+        let planned = expiry::plan(node, &target.rule, ExpiryGoal::Segments(position)).await?;
+        // A larger plan would exceed one write. Apply then ignores `Free`, and the rounds continue.
+        first.extend(expiry_commands(planned).into_iter().next());
+        command = Some(Command::Free { position });
+    }
     let busy = || Failure::Busy("a consumer group is being changed: retry".into());
     let guard = node.fence.admit_trim(target.ticket, node.term());
     let guards = vec![guard.ok_or_else(busy)?];
     node.expiry_requested.store(true, Ordering::Relaxed);
     Ok(Prepared::Write(Write {
+        first,
         guards,
         ..command.unwrap_or(NO_TRIM).into()
     }))

@@ -28,6 +28,12 @@ pub(super) enum Hindrance {
         .0.release_command()
     )]
     Unread(LogHolder, usize),
+    /// Holds a topic whose own retention time is longer than the age of the due segments.
+    #[error(
+        "The reserve.time of topic {0} keeps the oldest segment: lower it, purge the topic, or \
+         enlarge the disk"
+    )]
+    Kept(String),
     /// Holds a topic that has never been trimmed.
     #[error(
         "A name server or another broker group does not name the readers of topic {0}: start it, \

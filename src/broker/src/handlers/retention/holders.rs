@@ -158,6 +158,22 @@ pub(super) fn beyond_size_limit(
     ends.iter().rfind(is_beyond).copied().unwrap_or(0)
 }
 
+/// Names a topic whose own retention time keeps the oldest of the `due` segments. May block.
+pub(super) fn kept_in_oldest(
+    store: &Store,
+    due: Due,
+    now_ms: i64,
+) -> Result<Option<String>, StoreError> {
+    let oldest = store.segment_ends().0.first().copied().unwrap_or(0);
+    let oldest = oldest.min(due.end());
+    for (topic, floors) in store.kept_longer(oldest, now_ms)? {
+        if store.trim_limit(oldest, &floors)? < oldest {
+            return Ok(Some(topic));
+        }
+    }
+    Ok(None)
+}
+
 /// Names a group that holds the oldest of the `due` segments. May block.
 pub(super) fn of_oldest(
     store: &Store,

@@ -5,6 +5,7 @@ pub(super) mod beginnings;
 mod dead_letters;
 pub(super) mod deletion;
 pub(super) mod effect;
+pub(super) mod expiry;
 mod fence;
 mod hindrance;
 mod holders;

@@ -17,6 +17,7 @@
 //! A reader starts at the first message, because its position elsewhere does not show where it would
 //! start here. Only a reader that is known to have begun at the end starts at the time of that event.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -176,8 +177,17 @@ pub(super) async fn before_trim(
         node.questions.lock().open_due(topics, term, end);
     }
     let due = node.questions.lock().due();
+    ask_all(node, leader, due).await
+}
+
+/// Asks for the readers of the `topics`, until a question stays open. Returns the reason for that.
+pub(super) async fn ask_all(
+    node: &Retention,
+    leader: Option<&Proposing<Retention>>,
+    topics: BTreeSet<String>,
+) -> Result<Option<Hindrance>, Failure> {
     let mut inquiry = Inquiry::default();
-    for topic in due {
+    for topic in topics {
         if let Some(hindrance) = ask(node, leader, &topic, &mut inquiry).await? {
             return Ok(Some(hindrance));
         }

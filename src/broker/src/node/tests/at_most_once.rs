@@ -351,6 +351,7 @@ fn admin_case(code: i32) -> (Call, Vec<Call>, Vec<Call>) {
             &[("properties", "TRAN_MSG\u{1}true")],
         )]
     };
+    let finalize = || vec![with(code::FINALIZE_UPGRADE, &[("level", "2")])];
     let delete_key = with(code::DELETE_KV_CONFIG, &[("key", "k")]);
     let (request, conflict) = match code {
         code::UPDATE_AND_CREATE_TOPIC => (of_topic(code, "x"), vec![of_topic(215, "x")]),
@@ -359,6 +360,18 @@ fn admin_case(code: i32) -> (Call, Vec<Call>, Vec<Call>) {
             of_topic(code, "u"),
             vec![of_topic(17, "u"), of_topic(10, "u")],
         ),
+        code::PURGE_TOPIC => {
+            let request = of_topic(code, "u");
+            return (request, finalize(), vec![of_topic(10, "u")]);
+        }
+        code::DELETE_OFFSETS => {
+            let request = with(code, &[("group", "g"), ("topic", "t")]);
+            return (
+                request,
+                [finalize(), vec![plain(15)]].concat(),
+                vec![plain(15)],
+            );
+        }
         code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => (
             plain(code).body(r#"{"groupName":"h"}"#),
             vec![with(207, &[("groupName", "h")])],

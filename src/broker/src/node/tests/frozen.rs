@@ -25,6 +25,8 @@ fn request_codes() {
     assert_eq!(request::PURGE_DEAD_LETTERS, 30012);
     assert_eq!(request::SET_MAINTENANCE, 30020);
     assert_eq!(request::FINALIZE_UPGRADE, 30030);
+    assert_eq!(request::PURGE_TOPIC, 30040);
+    assert_eq!(request::DELETE_OFFSETS, 30041);
 }
 
 #[test]

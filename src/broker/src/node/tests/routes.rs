@@ -151,6 +151,8 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
         30001 => (vec![("node", "n0"), ("votes", "true")], body("")),
         30020 => (vec![("node", "n0"), ("begins", "false")], body("")),
         30030 => (vec![("level", "1")], body("")),
+        // The request 18 creates this topic.
+        30040 | 30041 => (vec![("topic", "l"), ("group", "g")], body("")),
         323 => (vec![("topic", "t"), ("msgId", "")], body("")),
         30002 | 30003 => {
             let fields = [
@@ -308,6 +310,11 @@ async fn every_write_is_retried_when_leadership_changes_between_admission_and_ap
         if code == code::CONSUME_MESSAGE_DIRECTLY {
             id = format!("{:032X}", client.pull_one().await);
             fields.push(("msgId", &id));
+        }
+        if code == code::PURGE_TOPIC {
+            client
+                .call(code::FINALIZE_UPGRADE, &[("level", "2")], "")
+                .await;
         }
         let proposer = server.router.proposer();
         let is_write = route.is_write();

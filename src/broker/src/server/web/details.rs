@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use quorumlog_api::reasons;
 use quorumlog_protocol::access::Actions;
-use quorumlog_protocol::attributes::{Scope, has_effect};
+use quorumlog_protocol::attributes::{Scope, TopicLimits, has_effect};
 use quorumlog_protocol::body::connections::{self, Connection};
 use quorumlog_protocol::header::language_name;
 use quorumlog_protocol::names;
+use quorumlog_raft::Level;
 use quorumlog_store::QueueLag;
 use serde_json::{Value, json};
 
@@ -51,7 +52,7 @@ pub(super) fn topic(node: &Node, query: &Query, rights: &Rights<'_>) -> Result<V
         "write_queues": config.write_queues,
         "perm": config.perm,
         "is_priority": is_priority(&config.attributes),
-        "attributes": attributes(Scope::Topic, stored_attributes(&config.attributes)),
+        "attributes": attributes(node, Scope::Topic, stored_attributes(&config.attributes)),
         "messages": tables::stored(node, name),
         "queues": query.page(&node.store.lag("", name), queue)?,
         "group_count": groups.len(),
@@ -60,10 +61,19 @@ pub(super) fn topic(node: &Node, query: &Query, rights: &Rights<'_>) -> Result<V
 }
 
 /// Lists attributes as pairs of `key=value` and whether it has an effect.
-fn attributes<T: AsRef<str>>(scope: Scope, stored: impl IntoIterator<Item = (T, T)>) -> Value {
+fn attributes<T: AsRef<str>>(
+    node: &Node,
+    scope: Scope,
+    stored: impl IntoIterator<Item = (T, T)>,
+) -> Value {
     let describe = |(key, value): (T, T)| {
         let (key, value) = (key.as_ref(), value.as_ref());
-        json!([format!("{key}={value}"), has_effect(scope, key, value)])
+        let lacks_level =
+            TopicLimits::is_set_by(key, value) && node.store.format_level() < Level::SECOND;
+        json!([
+            format!("{key}={value}"),
+            has_effect(scope, key, value) && !lacks_level
+        ])
     };
     stored.into_iter().map(describe).collect()
 }
@@ -112,7 +122,7 @@ pub(super) fn group(
     let dead_letters = is_visible.then(|| node.store.dead_letter_count(name));
     Ok(json!({
         "members": members,
-        "attributes": attributes(Scope::Group, &config.attributes),
+        "attributes": attributes(node, Scope::Group, &config.attributes),
         "consume_enable": config.consume_enable,
         "retries_max": config.retry_max_times,
         "lag": queues.iter().map(|queue| queue.lag).sum::<i64>(),

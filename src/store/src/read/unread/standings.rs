@@ -108,8 +108,7 @@ impl State {
                 && let Some(queue) = topic.queues.get(id)
             {
                 // No pull can raise the offset in a queue that is not readable.
-                let is_readable = *id < topic.config.read_queues as i32;
-                evidence.is_below_min |= is_readable && queue.has_deleted(offset);
+                evidence.is_below_min |= topic.is_readable(*id) && queue.has_deleted(offset);
                 evidence.is_above_min |= offset > queue.min;
             }
             // The other offsets cannot change the standing.
@@ -134,7 +133,9 @@ impl State {
         let offsets = self.offsets_in(group, &topic.name);
         let popped = self.metadata.popped.queues(group, &topic.name);
         let has_retries = has_retries(group, &topic.name);
-        let queues = topic.queues.iter().filter(move |_| standing.holds());
+        let is_passed = standing == Standing::Reader && self.limits_of(topic).deletes_unread;
+        let holds = standing.holds() && !is_passed;
+        let queues = topic.queues.iter().filter(move |_| holds);
         queues.filter_map(move |(&id, queue)| {
             let popped = popped.and_then(|queues| queues.get(&id));
             let committed = offsets.and_then(|offsets| offsets.get(&id));
@@ -142,7 +143,7 @@ impl State {
                 unread: committed.map(|&offset| popped.map_or(offset, |held| held.next(offset))),
                 min: queue.min,
                 end: queue.next(),
-                is_readable: id < topic.config.read_queues as i32,
+                is_readable: topic.is_readable(id),
                 has_retries,
             };
             let floor = queue.skip_gap(policy::floor(standing, progress)?);

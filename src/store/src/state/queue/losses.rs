@@ -1,12 +1,15 @@
 //! Counts of the messages that retention has deleted before a consumer group read them.
 //!
-//! The counts are local: no checkpoint or digest contains them, and apply does not depend on them.
-//! `read::losses` explains how they are taken.
+//! [`Losses`] are local: no checkpoint or digest contains them, and apply does not depend on them.
+//! `read::losses` explains how they are taken. At level 2, the losses of readers are replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::Queue;
+use crate::format::expiry::ExpiryCause;
 use crate::index::queue_item::QueueKey;
 
 impl Queue {
@@ -14,6 +17,19 @@ impl Queue {
     pub(crate) fn has_deleted(&self, offset: i64) -> bool {
         offset.max(self.begin) < self.min
     }
+}
+
+/// The replicated losses by group and topic.
+pub(crate) type RecordedLosses = BTreeMap<String, BTreeMap<String, RecordedLoss>>;
+
+/// The unread messages that an expiry has moved one group past in one topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecordedLoss {
+    pub messages: i64,
+    /// Log time of the latest deletion in ms.
+    pub latest_ms: i64,
+    /// The cause of the latest deletion.
+    pub cause: ExpiryCause,
 }
 
 /// The unread messages that one group has lost in one topic.

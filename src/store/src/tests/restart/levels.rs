@@ -67,7 +67,7 @@ fn the_state_of_a_new_level_survives_a_restart_and_a_rebuild() {
     let added = node.store.test_level();
     assert_eq!((added.labels["t"].as_str(), added.entries), ("blue", 2));
     assert_eq!(node.store.setting_changes().len(), 1);
-    assert!(node.store.setting_changes()[0].ends_with("format level: 1 -> 2"));
+    assert!(node.store.setting_changes()[0].ends_with("format level: 1 -> 3"));
 
     for path in node.paths(".ckpt") {
         node.flip_bit(&path, 0);

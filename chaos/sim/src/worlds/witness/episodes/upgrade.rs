@@ -1,4 +1,4 @@
-//! The episodes of a rolling upgrade. The old binary reads level 1, and the new binary level 2.
+//! The episodes of a rolling upgrade. The old binary reads level 1, and the new binary a later level.
 
 use quorumlog_raft::Level;
 
