@@ -297,6 +297,9 @@ fn all() -> Vec<(i32, &'static str, &'static Endpoint<Node>)> {
 #[tokio::test(start_paused = true, crate = "seeded_tokio")]
 async fn every_write_is_retried_when_leadership_changes_between_admission_and_append() {
     let (server, mut client) = prepared().await;
+    let finalized = client.call(code::FINALIZE_UPGRADE, &[("level", "2")], "");
+    let header = finalized.await.header;
+    assert_eq!(header.code, 0, "{:?}", header.remark);
     let mut writes = 0;
     for (code, name, route) in all() {
         let (mut fields, body) =
@@ -310,11 +313,6 @@ async fn every_write_is_retried_when_leadership_changes_between_admission_and_ap
         if code == code::CONSUME_MESSAGE_DIRECTLY {
             id = format!("{:032X}", client.pull_one().await);
             fields.push(("msgId", &id));
-        }
-        if code == code::PURGE_TOPIC {
-            client
-                .call(code::FINALIZE_UPGRADE, &[("level", "2")], "")
-                .await;
         }
         let proposer = server.router.proposer();
         let is_write = route.is_write();
