@@ -93,7 +93,7 @@ async fn an_old_program_stores_neither_entries_nor_snapshots_of_a_later_level() 
         cluster.write(leader, b"new").await.unwrap();
         let reason = || cluster.nodes[&old].fatal.lock().unwrap().clone();
         eventually("the old program stops", || reason().is_some()).await;
-        assert!(reason().unwrap().contains("needs format level 2"));
+        assert!(reason().unwrap().contains("needs format level 3"));
         assert_eq!(recorded_level(&cluster, old), Level::FIRST);
         assert!(!dir.join("snapshot.received").exists());
         assert!(cluster.nodes[&old].machine.payloads().is_empty());
