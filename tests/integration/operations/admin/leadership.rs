@@ -54,7 +54,10 @@ async fn the_leadership_is_transferred_and_a_node_is_maintained() {
 async fn the_status_is_short() {
     let mut cluster = Cluster::start().await;
     let status = format!("status --namesrv {}", cluster.name_server(0));
-    let healthy = until_prints(&status, "healthy").await;
+    // Until then, one more line suggests the finalization.
+    let finalize = status.replacen("status", "upgrade finalize --yes", 1);
+    until_prints(&finalize, "raised the format level").await;
+    let healthy = until_prints(&status, "mode DLedger, format level 2").await;
     assert_eq!(healthy.stdout.lines().count(), 9, "{healthy}");
     cluster.kill(&[1, 2]);
     let lost = until_prints(&status, "the majority is lost").await;
